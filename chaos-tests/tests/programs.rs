@@ -1,10 +1,10 @@
-//! Other programs as services: Redis, nginx, PostgreSQL, Python and curl, as Debian packages them. Their
+//! Third-party applications as services: Redis, nginx, PostgreSQL, Python and curl, as Debian packages them. Their
 //! images are made from the packages installed on this machine.
 //!
 //! Needs root and the packages; skipped without them.
 
 #[path = "machines/cluster.rs"]
-#[allow(dead_code, reason = "shared with other stories, which use other parts of it")]
+#[allow(dead_code, reason = "shared with other tests, which use other parts of it")]
 mod cluster;
 #[path = "machines/image.rs"]
 mod image;
@@ -20,7 +20,7 @@ use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
 use cluster::{Cluster, eventually, get, scenario};
-use packages::{DATA, packaged};
+use packages::{DATA_DIR, package_files};
 
 const IMAGE: &str = "debian/programs:1";
 /// nginx writes no log, because its log directory does not exist.
@@ -38,17 +38,17 @@ const PACKAGES: [(&str, &str); 7] = [
     ("libpython3*-stdlib", "python3"),
     ("curl", "curl"),
 ];
-/// Single programs from packages with many others.
+/// Individual binaries from large packages.
 const TOOLS: [&str; 3] = ["/usr/bin/dash", "/usr/bin/seq", "/usr/bin/sleep"];
 
 fn create(cluster: &Cluster, name: &str, options: &[&str], command: &[&str]) -> Result<()> {
-    let words = [&["service", "create", "--name", name], options, &[IMAGE], command].concat();
-    cluster.ok("n1", &words).map(drop)
+    let args = [&["service", "create", "--name", name], options, &[IMAGE], command].concat();
+    cluster.ok("n1", &args).map(drop)
 }
 
 #[test]
-fn other_programs_serve_each_other_across_nodes_and_their_sessions_outlive_daemons() {
-    let files = match packaged(&PACKAGES, &TOOLS).expect("dpkg answers on Debian") {
+fn real_applications_connect_across_nodes_and_their_sessions_survive_daemon_restarts() {
+    let files = match package_files(&PACKAGES, &TOOLS).expect("dpkg works on Debian") {
         Ok(files) => files,
         Err(why) => return rswarm_testing::skip_optional!("{why}"),
     };
@@ -69,29 +69,30 @@ fn other_programs_serve_each_other_across_nodes_and_their_sessions_outlive_daemo
             &[&on("n2"), "--health-tcp", "80"],
             &["python3", "-m", "http.server", "80"],
         )?;
-        let begin = format!(
-            "test -s {DATA}/PG_VERSION || {{ initdb -D {DATA} --auth=trust --locale=C && \
-             echo 'host all all all trust' >> {DATA}/pg_hba.conf; }} && \
-             exec postgres -D {DATA} -c listen_addresses='*' -c unix_socket_directories=/tmp"
+        let start_script = format!(
+            "test -s {DATA_DIR}/PG_VERSION || {{ initdb -D {DATA_DIR} --auth=trust --locale=C && \
+             echo 'host all all all trust' >> {DATA_DIR}/pg_hba.conf; }} && \
+             exec postgres -D {DATA_DIR} -c listen_addresses='*' -c unix_socket_directories=/tmp"
         );
-        let volume = format!("type=volume,source=data,target={DATA}");
+        let volume = format!("type=volume,source=data,target={DATA_DIR}");
         let options = [&on("n2"), "--user", "postgres", "--mount", &volume, "--health-tcp", "5432"];
-        create(cluster, "db", &options, &["dash", "-c", &begin])?;
+        create(cluster, "db", &options, &["dash", "-c", &start_script])?;
         create(cluster, "desk", &[&on("n1")], &["sleep", "1000000"])?;
 
         // Each service is used from another node, by its name.
-        let desk = |words: &[&str]| cluster.ok("n1", &[&["exec", "desk.1"], words].concat());
-        let sql = |words: &str| desk(&["psql", "-h", "db", "-U", "postgres", "-Atc", words]);
-        ensure!(desk(&["redis-cli", "-h", "cache", "set", "colour", "green"])?.trim() == "OK");
-        ensure!(desk(&["redis-cli", "-h", "cache", "get", "colour"])?.trim() == "green");
-        let measured = desk(&["redis-benchmark", "-h", "cache", "-n", "5000", "-t", "set,get", "--csv"])?;
+        let exec_in_client = |args: &[&str]| cluster.ok("n1", &[&["exec", "desk.1"], args].concat());
+        let sql = |query: &str| exec_in_client(&["psql", "-h", "db", "-U", "postgres", "-Atc", query]);
+        ensure!(exec_in_client(&["redis-cli", "-h", "cache", "set", "colour", "green"])?.trim() == "OK");
+        ensure!(exec_in_client(&["redis-cli", "-h", "cache", "get", "colour"])?.trim() == "green");
+        let measured =
+            exec_in_client(&["redis-benchmark", "-h", "cache", "-n", "5000", "-t", "set,get", "--csv"])?;
         ensure!(measured.lines().count() >= 3, "{measured}");
-        ensure!(desk(&["curl", "-fsS", "http://web/"])?.contains("nginx"));
-        ensure!(desk(&["curl", "-fsS", "http://files/etc/passwd"])?.contains("postgres"));
+        ensure!(exec_in_client(&["curl", "-fsS", "http://web/"])?.contains("nginx"));
+        ensure!(exec_in_client(&["curl", "-fsS", "http://files/etc/passwd"])?.contains("postgres"));
         ensure!(get(cluster.address("n3")?, 8080, "/")?.contains("nginx"));
         sql("create table kept (word text); insert into kept values ('still here')")?;
 
-        containers_are_run_by_hand(cluster)?;
+        check_run_command(cluster)?;
 
         // A session of many queries, with a table that the server keeps only as long as the session lasts.
         let session = "(echo 'create temp table seen (number int);'; \
@@ -100,7 +101,7 @@ fn other_programs_serve_each_other_across_nodes_and_their_sessions_outlive_daemo
         let job = [&on("n1"), "--mode", "replicated-job", "--restart-condition", "none", "--detach"];
         create(cluster, "session", &job, &["dash", "-c", session])?;
         eventually("the session has begun", 20, || {
-            // Another session than the one that asks.
+            // Exclude the session that runs this query.
             let sessions =
                 "from pg_stat_activity where query like '%pg_sleep(0.1)%' and pid <> pg_backend_pid()";
             Ok(sql(&format!("select count(*) {sessions}"))?.trim() != "0")
@@ -109,7 +110,7 @@ fn other_programs_serve_each_other_across_nodes_and_their_sessions_outlive_daemo
             cluster.lab.daemon_kill(node)?;
             cluster.lab.daemon_start(node)?;
         }
-        eventually("the session has ended", 60, || {
+        eventually("the session has completed", 60, || {
             let tasks = cluster.tasks("n1", "session")?;
             let state = tasks.first().map(|task| task.current_state.clone()).unwrap_or_default();
             if state.starts_with("Failed") {
@@ -128,25 +129,30 @@ fn other_programs_serve_each_other_across_nodes_and_their_sessions_outlive_daemo
     });
 }
 
-fn containers_are_run_by_hand(cluster: &Cluster) -> Result<()> {
+fn check_run_command(cluster: &Cluster) -> Result<()> {
     let services = || cluster.ok("n1", &["service", "ls", "--quiet"]);
     let before = services()?;
     // All output arrives, however early and much, and the exit code is the container's.
-    let run = |words: &[&str]| {
-        cluster.rswarm("n1", &[&["run", "--rm", "--constraint=node.hostname==n3"], words].concat())
+    let run = |args: &[&str]| {
+        cluster.rswarm("n1", &[&["run", "--rm", "--constraint=node.hostname==n3"], args].concat())
     };
-    let ran = run(&[IMAGE, "dash", "-c", "seq 300000; echo sorry >&2; exit 3"])?;
-    let is_whole = ran.stdout.lines().count() == 300_000 && ran.stdout.ends_with("\n300000\n");
-    ensure!(ran.code == 3 && ran.stderr == "sorry\n" && is_whole, "{}: {}", ran.code, ran.stderr);
-    let ran = run(&[IMAGE, "/nothing"])?;
-    ensure!(ran.code == 127 && ran.stderr.contains("/nothing"), "{ran:?}");
+    let result = run(&[IMAGE, "dash", "-c", "seq 300000; echo sorry >&2; exit 3"])?;
+    let is_complete = result.stdout.lines().count() == 300_000 && result.stdout.ends_with("\n300000\n");
+    ensure!(
+        result.code == 3 && result.stderr == "sorry\n" && is_complete,
+        "{}: {}",
+        result.code,
+        result.stderr
+    );
+    let result = run(&[IMAGE, "/nothing"])?;
+    ensure!(result.code == 127 && result.stderr.contains("/nothing"), "{result:?}");
     let script = format!("echo hello | rswarm run -i {IMAGE} dash -c 'read word; echo got $word'");
     let output = cluster.lab.node("n1").exec(&["sh", "-c", &script])?.ok()?;
     ensure!(output == "got hello\n", "{output}");
 
     // The container finds services, on networks to which it may be attached.
-    let ran = run(&[IMAGE, "curl", "-fsS", "http://web/"])?;
-    ensure!(ran.ok()?.contains("nginx"));
+    let result = run(&[IMAGE, "curl", "-fsS", "http://web/"])?;
+    ensure!(result.ok()?.contains("nginx"));
     cluster.ok("n1", &["network", "create", "closed"])?;
     cluster.ok("n1", &["network", "create", "--attachable", "open"])?;
     let error = cluster.rejected("n1", &["run", "--network", "closed", IMAGE, "seq", "1"])?;
@@ -157,6 +163,6 @@ fn containers_are_run_by_hand(cluster: &Cluster) -> Result<()> {
     // A detached container stays until it is removed.
     let id = cluster.ok("n1", &["run", "--detach", "--name", "clock", IMAGE, "sleep", "1000000"])?;
     ensure!(services()?.contains(id.trim()));
-    cluster.runs("n1", "clock", 1, 20)?;
+    cluster.wait_for_replicas("n1", "clock", 1, 20)?;
     cluster.ok("n1", &["service", "rm", "clock"]).map(drop)
 }

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 const BLOCKING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// How many new container sockets may wait to be served.
-const SOCKET_QUEUE: usize = 64;
+const SOCKET_QUEUE_CAPACITY: usize = 64;
 
 /// Runs a node until it is asked to stop.
 pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
@@ -39,7 +39,7 @@ pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
             let (docker, daemon) = (config.run_dir.join("docker.sock"), config.socket.clone());
             let metrics = serve_metrics(config.metrics_addr, daemon.clone());
             let exported = export(otlp, daemon.clone());
-            let (sender, sockets) = mpsc::channel(SOCKET_QUEUE);
+            let (sender, sockets) = mpsc::channel(SOCKET_QUEUE_CAPACITY);
             let own = OwnState::default();
             let read = own.clone();
             let state: ReadState = Arc::new(move || read.read_linearizable());

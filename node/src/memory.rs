@@ -25,7 +25,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     /// This process's private memory, in bytes.
-    fn own_memory() -> usize {
+    fn private_memory_bytes() -> usize {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
         line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() * 1024
@@ -34,10 +34,10 @@ mod tests {
     #[test]
     fn a_thread_returns_the_memory_that_it_has_freed() {
         let objects: Vec<Vec<u8>> = (0..100_000).map(|_| vec![1; 1000]).collect();
-        let full = own_memory();
+        let full = private_memory_bytes();
         drop(objects);
         release();
-        let empty = own_memory();
+        let empty = private_memory_bytes();
         assert!(full.saturating_sub(empty) > 64 * MIB, "{full} bytes before, {empty} after");
     }
 }

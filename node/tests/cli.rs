@@ -1,4 +1,4 @@
-//! The real command against a fake daemon, whose answers the tests define.
+//! Runs the real CLI against a fake daemon with canned responses.
 
 mod cli_contents;
 mod cli_fake;
@@ -9,35 +9,31 @@ use expect_test::expect;
 use rswarm_proto::v1 as pb;
 use std::process::{Command, Output};
 
-fn rswarm(socket: &std::path::Path, words: &[&str]) -> Output {
+fn rswarm(socket: &std::path::Path, args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rswarm"));
-    command
-        .args(words)
-        .env("RSWARM_SOCKET", socket)
-        .env_remove("RSWARM_STATE_DIR")
-        .env_remove("RSWARM_TOKEN");
+    command.args(args).env("RSWARM_SOCKET", socket).env_remove("RSWARM_STATE_DIR").env_remove("RSWARM_TOKEN");
     command.stdin(std::process::Stdio::null()).output().expect("the binary runs")
 }
 
 /// Standard output, standard error and the exit code in one text.
-fn told(output: &Output, socket: &std::path::Path) -> String {
+fn format_output(output: &Output, socket: &std::path::Path) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace(&socket.display().to_string(), "SOCKET");
     let code = output.status.code().map_or("killed".into(), |code| code.to_string());
     format!("{}--- stderr\n{}--- exit {code}\n", text(&output.stdout), text(&output.stderr))
 }
 
-fn answer(fake: &Fake, words: &[&str]) -> String {
-    told(&rswarm(fake.socket(), words), fake.socket())
+fn transcript(fake: &Fake, args: &[&str]) -> String {
+    format_output(&rswarm(fake.socket(), args), fake.socket())
 }
 
 /// Asserts that a command succeeds, and prints this text and nothing else.
 #[track_caller]
-fn prints(fake: &Fake, words: &[&str], text: &str) {
-    assert_eq!(answer(fake, words), format!("{text}--- stderr\n--- exit 0\n"));
+fn assert_prints(fake: &Fake, args: &[&str], text: &str) {
+    assert_eq!(transcript(fake, args), format!("{text}--- stderr\n--- exit 0\n"));
 }
 
 #[test]
-fn without_a_daemon_the_cure_is_named() {
+fn without_a_daemon_the_error_suggests_a_fix() {
     let dir = tempfile::tempdir().expect("a directory");
     let socket = dir.path().join("none.sock");
     expect![[r#"
@@ -46,7 +42,7 @@ fn without_a_daemon_the_cure_is_named() {
           help: start one with `rswarm init` or `rswarm join`, or `systemctl start rswarm`; if it listens elsewhere, specify its socket with --socket or RSWARM_SOCKET
         --- exit 1
     "#]]
-    .assert_eq(&told(&rswarm(&socket, &["service", "ls"]), &socket));
+    .assert_eq(&format_output(&rswarm(&socket, &["service", "ls"]), &socket));
     // A socket without a listener leads to the same message.
     drop(std::os::unix::net::UnixListener::bind(&socket).expect("a socket"));
     let output = rswarm(&socket, &["status"]);
@@ -55,24 +51,27 @@ fn without_a_daemon_the_cure_is_named() {
 }
 
 #[test]
-fn a_request_is_repeated_with_its_id_if_the_daemon_was_lost_before_it_answered() {
+fn a_request_is_retried_with_the_same_id_if_the_daemon_dies_before_responding() {
     let fake = Fake::start();
-    let words = ["service", "create", "--detach", "--name", "lost", "rswarm/demo"];
-    prints(&fake, &words, "000000000000c\n");
-    let names = fake.lost();
-    let digits = |name: &String| name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-    assert!(names.len() == 2 && names[0] == names[1] && digits(&names[0]), "{names:?}");
+    let args = ["service", "create", "--detach", "--name", "lost", "rswarm/demo"];
+    assert_prints(&fake, &args, "000000000000c\n");
+    let request_ids = fake.lost_request_ids();
+    let is_request_id = |name: &String| name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    assert!(
+        request_ids.len() == 2 && request_ids[0] == request_ids[1] && is_request_id(&request_ids[0]),
+        "{request_ids:?}"
+    );
 }
 
 #[test]
-fn only_reading_commands_accept_stale_answers() {
+fn only_read_commands_accept_the_stale_flag() {
     let fake = Fake::start();
     expect![[r#"
         --- stderr
         Error: --stale only applies to listing or inspecting nodes, services, tasks, networks, secrets, configs and stacks
         --- exit 2
     "#]]
-    .assert_eq(&answer(&fake, &["--stale", "service", "rm", "web"]));
+    .assert_eq(&transcript(&fake, &["--stale", "service", "rm", "web"]));
 }
 
 #[test]
@@ -89,9 +88,9 @@ fn a_malformed_token_starts_no_daemon() {
 }
 
 #[test]
-fn wrong_usage_ends_with_2() {
+fn usage_errors_exit_with_2() {
     let fake = Fake::start();
-    for message in [
+    for args in [
         &["service", "create"][..],
         &["service", "scale", "web"],
         &["serivce", "ls"],
@@ -101,12 +100,12 @@ fn wrong_usage_ends_with_2() {
         &["service", "ls", "--filter", "mode=sideways"],
         &["service", "rm", "--detach=perhaps", "web"],
     ] {
-        assert_eq!(rswarm(fake.socket(), message).status.code(), Some(2), "{message:?}");
+        assert_eq!(rswarm(fake.socket(), args).status.code(), Some(2), "{args:?}");
     }
 }
 
 #[test]
-fn an_unknown_word_is_answered_with_the_way_that_works() {
+fn an_unknown_subcommand_suggests_the_equivalent() {
     let fake = Fake::start();
     expect![[r#"
         --- stderr
@@ -119,14 +118,14 @@ fn an_unknown_word_is_answered_with_the_way_that_works() {
         For more information, try '--help'.
         --- exit 2
     "#]]
-    .assert_eq(&answer(&fake, &["start", "web.1"]));
+    .assert_eq(&transcript(&fake, &["start", "web.1"]));
 }
 
 #[test]
 fn commands_and_flags_may_be_written_as_in_docker() {
     let fake = Fake::start();
-    let output = |words: &[&str]| answer(&fake, words);
-    for (dockers, ours) in [
+    let output = |args: &[&str]| transcript(&fake, args);
+    for (docker_args, ours) in [
         (&["swarm", "join-token", "-q=true", "worker"][..], &["join-token", "-q", "worker"][..]),
         (&["history", "web:1"], &["image", "history", "web:1"]),
         (&["save", "web:1"], &["image", "save", "web:1"]),
@@ -137,9 +136,9 @@ fn commands_and_flags_may_be_written_as_in_docker() {
             &["service", "create", "--detach", "--name", "web", "rswarm/demo"],
         ),
     ] {
-        let response = output(dockers);
-        assert!(response.ends_with("--- exit 0\n"), "{dockers:?}: {response}");
-        assert_eq!(response, output(ours), "{dockers:?}");
+        let response = output(docker_args);
+        assert!(response.ends_with("--- exit 0\n"), "{docker_args:?}: {response}");
+        assert_eq!(response, output(ours), "{docker_args:?}");
     }
     let waited = output(&["service", "create", "--detach=false", "--name", "web", "rswarm/demo"]);
     assert!(waited.contains("web: converged"), "{waited}");
@@ -170,7 +169,7 @@ fn a_service_is_created_and_waited_for() {
     let fake = Fake::start();
     let output =
         rswarm(fake.socket(), &["service", "create", "--name", "web", "--replicas", "2", "rswarm/demo"]);
-    let report = told(&output, fake.socket());
+    let report = format_output(&output, fake.socket());
     // The duration is the only part that differs from run to run.
     let report = report.rsplit_once(" (").map_or(report.as_str(), |(before, _)| before);
     expect![[r#"
@@ -189,16 +188,16 @@ fn a_service_is_created_and_waited_for() {
 #[test]
 fn self_is_the_node_the_command_runs_on_also_for_changes() {
     let fake = Fake::start();
-    for message in [&["node", "update", "--availability", "drain", "self"][..], &["node", "demote", "self"]] {
-        assert_eq!(rswarm(fake.socket(), message).status.code(), Some(0), "{message:?}");
+    for args in [&["node", "update", "--availability", "drain", "self"][..], &["node", "demote", "self"]] {
+        assert_eq!(rswarm(fake.socket(), args).status.code(), Some(0), "{args:?}");
     }
 }
 
 #[test]
-fn detached_and_quiet_commands_say_only_the_id() {
+fn detached_and_quiet_commands_print_only_the_id() {
     let fake = Fake::start();
     for flag in ["--detach", "--quiet"] {
-        prints(&fake, &["service", "create", flag, "--name", "web", "rswarm/demo"], "000000000000c\n");
+        assert_prints(&fake, &["service", "create", flag, "--name", "web", "rswarm/demo"], "000000000000c\n");
     }
 }
 
@@ -214,10 +213,10 @@ fn a_service_that_does_not_converge_quotes_its_task() {
           help: see `rswarm service ps --no-trunc broken` and `rswarm service logs broken`
         --- exit 3
     "#]]
-    .assert_eq(&answer(&fake, &["service", "create", "--name", "broken", "rswarm/demo"]));
+    .assert_eq(&transcript(&fake, &["service", "create", "--name", "broken", "rswarm/demo"]));
     let output = rswarm(fake.socket(), &["service", "create", "--name", "paused", "-q", "rswarm/demo"]);
     assert_eq!(output.status.code(), Some(5));
-    let words = ["service", "create", "--name", "stuck", "-q", "--timeout", "50ms", "rswarm/demo"];
+    let args = ["service", "create", "--name", "stuck", "-q", "--timeout", "50ms", "rswarm/demo"];
     expect![[r"
         000000000000c
         --- stderr
@@ -225,11 +224,11 @@ fn a_service_that_does_not_converge_quotes_its_task() {
           help: follow it with `rswarm service ps stuck`
         --- exit 6
     "]]
-    .assert_eq(&answer(&fake, &words));
+    .assert_eq(&transcript(&fake, &args));
 }
 
 #[test]
-fn a_refusal_names_the_object_and_the_cure() {
+fn an_error_names_the_object_and_the_fix() {
     let fake = Fake::start();
     expect![[r"
         --- stderr
@@ -237,25 +236,25 @@ fn a_refusal_names_the_object_and_the_cure() {
           help: choose another --name
         --- exit 1
     "]]
-    .assert_eq(&answer(&fake, &["service", "create", "--name", "taken", "rswarm/demo"]));
+    .assert_eq(&transcript(&fake, &["service", "create", "--name", "taken", "rswarm/demo"]));
     expect![[r"
         --- stderr
         Error: cannot update `nosuch`: there is no service `nosuch`
           help: `rswarm service ls` shows the services
         --- exit 1
     "]]
-    .assert_eq(&answer(&fake, &["service", "update", "--image", "x", "nosuch"]));
+    .assert_eq(&transcript(&fake, &["service", "update", "--image", "x", "nosuch"]));
     expect![[r#"
         --- stderr
         Error: no such node: `n7`
           help: `rswarm node ls` shows the nodes
         --- exit 1
     "#]]
-    .assert_eq(&answer(&fake, &["node", "inspect", "n7"]));
+    .assert_eq(&transcript(&fake, &["node", "inspect", "n7"]));
 }
 
 #[test]
-fn a_daemon_of_an_earlier_version_gets_no_options_that_it_would_leave_out() {
+fn options_that_an_older_daemon_would_ignore_are_rejected() {
     let fake = Fake::start();
     let report = |command: &str| {
         let output = rswarm(fake.socket(), &command.split(' ').collect::<Vec<_>>());
@@ -269,7 +268,7 @@ fn a_daemon_of_an_earlier_version_gets_no_options_that_it_would_leave_out() {
     for command in commands {
         assert_eq!(report(command), (Some(0), String::new()), "{command}");
     }
-    fake.be_earlier();
+    fake.emulate_old_version();
     for command in commands {
         let (code, message) = report(command);
         assert_eq!(code, Some(1), "{command}");
@@ -283,37 +282,37 @@ fn an_update_carries_the_version_it_was_made_from() {
     let fake = Fake::start();
     let output = rswarm(fake.socket(), &["service", "update", "-d", "--image", "rswarm/demo:2", "web"]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    let request = fake.updated().expect("an update was asked for");
+    let request = fake.take_service_update().expect("an update request");
     assert_eq!(request.version, 7);
     let task = request.spec.expect("a spec").task.expect("a task");
     assert_eq!(task.containers[0].image, "rswarm/demo:2");
-    assert_eq!(task.networks, ["000000000000n"], "what was there stays");
+    assert_eq!(task.networks, ["000000000000n"], "existing networks are preserved");
 }
 
 #[test]
 fn only_the_named_settings_of_the_cluster_are_changed() {
     let fake = Fake::start();
-    let output = answer(&fake, &["update", "--placement", "binpack", "--task-history-limit", "3"]);
+    let output = transcript(&fake, &["update", "--placement", "binpack", "--task-history-limit", "3"]);
     assert!(output.starts_with("Cluster updated.\n"), "{output}");
     let (placement, task_history_limit) = (Some(pb::PlacementStrategy::BinPack.into()), Some(3));
     let wanted = pb::UpdateClusterRequest { placement, task_history_limit, ..Default::default() };
-    assert_eq!(fake.settings(), Some(wanted));
-    assert!(answer(&fake, &["update"]).contains("nothing to change"));
-    assert_eq!(fake.settings(), None);
+    assert_eq!(fake.take_cluster_update(), Some(wanted));
+    assert!(transcript(&fake, &["update"]).contains("nothing to change"));
+    assert_eq!(fake.take_cluster_update(), None);
 }
 
 #[test]
 fn networks_are_added_and_removed_by_name() {
     let fake = Fake::start();
-    let joins = "name=front,alias=db";
-    let words = ["service", "update", "-d", "--network-add", joins, "--network-rm", "backend", "web"];
-    let output = rswarm(fake.socket(), &words);
+    let attachment = "name=front,alias=db";
+    let args = ["service", "update", "-d", "--network-add", attachment, "--network-rm", "backend", "web"];
+    let output = rswarm(fake.socket(), &args);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    let request = fake.updated().expect("an update was asked for");
-    assert!(request.networks.is_empty(), "they are in the spec, without the one that is left");
+    let request = fake.take_service_update().expect("an update request");
+    assert!(request.networks.is_empty(), "the networks belong in the spec");
     let spec = request.spec.expect("a spec");
     assert_eq!(spec.task.expect("a task").networks, ["000000000000p"]);
-    let aliases = &spec.endpoint.expect("it has one").aliases;
+    let aliases = &spec.endpoint.expect("an endpoint").aliases;
     assert_eq!(
         (aliases[0].network.as_str(), &aliases[0].names[..]),
         ("000000000000p", &["db".to_owned()][..])
@@ -328,12 +327,12 @@ fn networks_are_added_and_removed_by_name() {
 #[test]
 fn services_are_scaled_and_removed() {
     let fake = Fake::start();
-    prints(&fake, &["service", "scale", "-d", "web=5"], "web scaled to 5\n");
-    prints(&fake, &["service", "rm", "-q", "web"], "web\n");
+    assert_prints(&fake, &["service", "scale", "-d", "web=5"], "web scaled to 5\n");
+    assert_prints(&fake, &["service", "rm", "-q", "web"], "web\n");
 }
 
 #[test]
-fn of_several_objects_those_that_exist_are_removed() {
+fn rm_continues_after_a_missing_object() {
     let fake = Fake::start();
     for (kind, done) in [("node", "one\ntwo\n"), ("volume", "one\ntwo\n"), ("image", "")] {
         let output = rswarm(fake.socket(), &[kind, "rm", "one", "gone", "two"]);
@@ -345,7 +344,7 @@ fn of_several_objects_those_that_exist_are_removed() {
 }
 
 #[test]
-fn of_several_services_those_that_exist_are_scaled() {
+fn scale_continues_after_a_missing_service() {
     let fake = Fake::start();
     expect![[r"
         web scaled to 5
@@ -354,7 +353,7 @@ fn of_several_services_those_that_exist_are_scaled() {
           help: `rswarm service ls` shows the services
         --- exit 1
     "]]
-    .assert_eq(&answer(&fake, &["service", "scale", "-d", "nosuch=2", "web=5"]));
+    .assert_eq(&transcript(&fake, &["service", "scale", "-d", "nosuch=2", "web=5"]));
 }
 
 #[test]
@@ -366,12 +365,16 @@ fn lists_are_tables_or_templates() {
         --- stderr
         --- exit 0
     "]]
-    .assert_eq(&answer(&fake, &["service", "ls"]));
-    prints(&fake, &["service", "ls", "--format", "{{.Name}}\\t{{.Replicas}}"], "web\t2/2\n");
-    prints(&fake, &["service", "inspect", "web", "--format", "{{.Spec.Name}} {{.Version.Index}}"], "web 7\n");
-    prints(&fake, &["inspect", "--format", "{{.Spec.Name}}", "web"], "web\n");
+    .assert_eq(&transcript(&fake, &["service", "ls"]));
+    assert_prints(&fake, &["service", "ls", "--format", "{{.Name}}\\t{{.Replicas}}"], "web\t2/2\n");
+    assert_prints(
+        &fake,
+        &["service", "inspect", "web", "--format", "{{.Spec.Name}} {{.Version.Index}}"],
+        "web 7\n",
+    );
+    assert_prints(&fake, &["inspect", "--format", "{{.Spec.Name}}", "web"], "web\n");
     let output = rswarm(fake.socket(), &["service", "inspect", "web"]);
-    let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
+    let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("valid JSON");
     assert_eq!(json[0]["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"], "rswarm/demo");
 }
 
@@ -385,7 +388,7 @@ fn logs_keep_standard_output_and_standard_error_apart() {
         Note: node n2 cannot be reached
         --- exit 0
     "]]
-    .assert_eq(&answer(&fake, &["service", "logs", "--raw", "web"]));
+    .assert_eq(&transcript(&fake, &["service", "logs", "--raw", "web"]));
 }
 
 #[test]
@@ -394,8 +397,8 @@ fn init_prints_the_command_for_other_machines() {
     let output = rswarm(fake.socket(), &["init", "--advertise-addr", "10.0.0.1"]);
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("\n    rswarm join --token RSWTKN-1-d-w 10.0.0.1:2377\n"), "{text}");
-    assert!(output.stderr.is_empty(), "a daemon that answers is not started: {output:?}");
-    prints(&fake, &["join-token", "-q", "manager"], "RSWTKN-1-d-m\n");
+    assert!(output.stderr.is_empty(), "a daemon that responds is not started: {output:?}");
+    assert_prints(&fake, &["join-token", "-q", "manager"], "RSWTKN-1-d-m\n");
 }
 
 #[test]
@@ -405,7 +408,7 @@ fn a_rotation_shows_its_progress_and_prints_the_next_root() {
     let report = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && output.stdout == b"d2\n", "{output:?}");
     assert!(report.contains("trusted by: 3 of 5 nodes") && report.contains("no longer trusted"), "{report}");
-    prints(&fake, &["ca", "--rotate", "--detach"], "d2\n");
+    assert_prints(&fake, &["ca", "--rotate", "--detach"], "d2\n");
 }
 
 #[test]
@@ -416,8 +419,9 @@ fn images_are_loaded_from_standard_input() {
     command.args(["image", "load"]).env("RSWARM_SOCKET", fake.socket());
     command.stdin(std::process::Stdio::piped()).stdout(std::process::Stdio::piped());
     let mut child = command.spawn().expect("the binary runs");
-    std::io::Write::write_all(&mut child.stdin.take().expect("a pipe"), &archive).expect("it reads");
-    let output = child.wait_with_output().expect("it ends");
+    std::io::Write::write_all(&mut child.stdin.take().expect("a pipe"), &archive)
+        .expect("the write succeeds");
+    let output = child.wait_with_output().expect("the process exits");
     assert_eq!(String::from_utf8_lossy(&output.stdout), "Loaded image: loaded:600000\n");
     let output = rswarm(fake.socket(), &["image", "load", "-i", "/nonexistent/image.tar"]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("cannot read /nonexistent/image.tar"));
@@ -433,13 +437,14 @@ fn completions_are_printed_for_each_shell() {
 }
 
 #[test]
-fn a_closed_output_is_no_error() {
+fn a_closed_stdout_is_not_an_error() {
     let fake = Fake::start();
     let mut command = Command::new(env!("CARGO_BIN_EXE_rswarm"));
     command.args(["completion", "bash"]).env("RSWARM_SOCKET", fake.socket());
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);
-    let output = command.stdout(writer).stderr(std::process::Stdio::piped()).output().expect("it runs");
+    let output =
+        command.stdout(writer).stderr(std::process::Stdio::piped()).output().expect("the process is running");
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
     assert_eq!(output.status.code(), Some(0));
 }
@@ -454,9 +459,9 @@ fn image_commands_print_the_same_as_dockers() {
         --- stderr
         --- exit 0
     "#]]
-    .assert_eq(&answer(&fake, &["image", "history", "web:1"]));
+    .assert_eq(&transcript(&fake, &["image", "history", "web:1"]));
     let format = "{{.Os}}/{{.Architecture}} {{.Config.Cmd}} {{.Size}} {{.RootFS.Layers}}";
-    prints(
+    assert_prints(
         &fake,
         &["image", "inspect", "--format", format, "web:1"],
         "linux/amd64 [/x] 2000000 [sha256:aa]\n",
@@ -466,8 +471,12 @@ fn image_commands_print_the_same_as_dockers() {
         Error: no image `nosuch` on this machine
         --- exit 1
     "]]
-    .assert_eq(&answer(&fake, &["image", "inspect", "nosuch"]));
-    prints(&fake, &["inspect", "--type", "image", "--format", "{{.Architecture}}", "web:1"], "amd64\n");
+    .assert_eq(&transcript(&fake, &["image", "inspect", "nosuch"]));
+    assert_prints(
+        &fake,
+        &["inspect", "--type", "image", "--format", "{{.Architecture}}", "web:1"],
+        "amd64\n",
+    );
     expect![[r"
         Deleted Images:
         untagged: web:1
@@ -477,14 +486,14 @@ fn image_commands_print_the_same_as_dockers() {
         --- stderr
         --- exit 0
     "]]
-    .assert_eq(&answer(&fake, &["image", "prune", "-af", "--filter", "until=24h"]));
+    .assert_eq(&transcript(&fake, &["image", "prune", "-af", "--filter", "until=24h"]));
     expect![[r#"
         --- stderr
         Error: cannot prompt for confirmation: standard input is not a terminal
           help: use --force to skip the prompt
         --- exit 2
     "#]]
-    .assert_eq(&answer(&fake, &["image", "prune"]));
+    .assert_eq(&transcript(&fake, &["image", "prune"]));
     expect![[r"
         The push refers to repository [lan:5000/web]
         1: digest: sha256:cd size: 700
@@ -492,12 +501,12 @@ fn image_commands_print_the_same_as_dockers() {
         aaaa: Pushed
         --- exit 0
     "]]
-    .assert_eq(&answer(&fake, &["image", "push", "lan:5000/web:1"]));
+    .assert_eq(&transcript(&fake, &["image", "push", "lan:5000/web:1"]));
     expect![[r"
         archive of web:1,db--- stderr
         --- exit 0
     "]]
-    .assert_eq(&answer(&fake, &["image", "save", "web:1", "db"]));
+    .assert_eq(&transcript(&fake, &["image", "save", "web:1", "db"]));
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("x.tar");
     let output = rswarm(fake.socket(), &["image", "save", "-o", path.to_str().expect("text"), "broken"]);
@@ -506,7 +515,7 @@ fn image_commands_print_the_same_as_dockers() {
 }
 
 #[test]
-fn a_login_is_distinguished_from_a_refusal() {
+fn login_and_logout_report_their_outcome() {
     let fake = Fake::start();
     expect![[r"
         Login Succeeded
@@ -514,13 +523,13 @@ fn a_login_is_distinguished_from_a_refusal() {
         Warning: using --password is insecure; use --password-stdin
         --- exit 0
     "]]
-    .assert_eq(&answer(&fake, &["login", "-u", "alice", "-p", "secret", "lan:5000"]));
+    .assert_eq(&transcript(&fake, &["login", "-u", "alice", "-p", "secret", "lan:5000"]));
     expect![[r"
         --- stderr
         Error: cannot log in: it says: incorrect username or password
         --- exit 1
     "]]
-    .assert_eq(&answer(&fake, &["login", "-u", "alice", "--password-stdin", "lan:5000"]));
-    prints(&fake, &["logout", "lan:5000"], "Removing login credentials for lan:5000\n");
-    prints(&fake, &["logout"], "Not logged in to docker.io\n");
+    .assert_eq(&transcript(&fake, &["login", "-u", "alice", "--password-stdin", "lan:5000"]));
+    assert_prints(&fake, &["logout", "lan:5000"], "Removing login credentials for lan:5000\n");
+    assert_prints(&fake, &["logout"], "Not logged in to docker.io\n");
 }

@@ -27,7 +27,7 @@ impl Demo {
     fn line(&mut self, part: &str) -> String {
         loop {
             let mut line = String::new();
-            assert!(self.out.read_line(&mut line).unwrap() > 0, "it ended without saying `{part}`");
+            assert!(self.out.read_line(&mut line).unwrap() > 0, "the demo exited without printing `{part}`");
             if line.contains(part) {
                 return line.trim().to_owned();
             }
@@ -43,11 +43,11 @@ impl Demo {
     }
 
     fn code(&mut self) -> Option<i32> {
-        let until = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + Duration::from_secs(20);
         loop {
             match self.child.try_wait().unwrap() {
                 Some(status) => return status.code(),
-                None if Instant::now() > until => panic!("it does not end"),
+                None if Instant::now() > deadline => panic!("the demo did not exit"),
                 None => std::thread::sleep(Duration::from_millis(5)),
             }
         }
@@ -61,7 +61,7 @@ impl Drop for Demo {
     }
 }
 
-/// The status and the body of an answer.
+/// The status and the body of a response.
 fn get(port: u16, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
@@ -79,10 +79,10 @@ fn the_demo_prints_its_identity() {
     let (status, body) = get(port, "/");
     assert_eq!(status, 200);
     for line in ["service: web", "slot: 3", "version: 7", "client: 127.0.0.1", "address: 127.0.0.1"] {
-        assert!(body.lines().any(|have| have == line), "{line} in {body}");
+        assert!(body.lines().any(|actual| actual == line), "{line} in {body}");
     }
-    let facts: serde_json::Value = serde_json::from_str(&get(port, "/?json").1).unwrap();
-    assert_eq!((&facts["service"], &facts["node"]), (&json!("web"), &json!(null)));
+    let fields: serde_json::Value = serde_json::from_str(&get(port, "/?json").1).unwrap();
+    assert_eq!((&fields["service"], &fields["node"]), (&json!("web"), &json!(null)));
     assert!(get(port, "/env").1.contains("RSWARM_SLOT=3\n"));
     assert_eq!(get(port, "/nowhere").0, 404);
     for path in ["/fail?code=300", "/burn?mem=x", "/slow?ms=x", "/cpu?seconds=-1"] {
@@ -91,7 +91,7 @@ fn the_demo_prints_its_identity() {
 }
 
 #[test]
-fn the_demo_misbehaves_when_told() {
+fn the_demo_misbehaves_on_request() {
     let mut demo = Demo::start(&[]);
     let port = demo.http_port();
     assert_eq!(get(port, "/healthz").0, 200);
@@ -111,7 +111,7 @@ fn the_demo_misbehaves_when_told() {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
     stream.write_all(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
-    assert!(stream.read(&mut [0; 1]).is_err(), "no answer");
+    assert!(stream.read(&mut [0; 1]).is_err(), "no response");
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn the_demo_echoes_both_protocols() {
 }
 
 #[test]
-fn the_demo_ends_as_its_flags_say() {
+fn the_demo_exits_according_to_its_flags() {
     for (args, code) in [
         (&["--fail-at-start"][..], 1),
         (&["--fail-at-start", "--exit-code", "9"], 9),
@@ -152,7 +152,7 @@ fn the_demo_finishes_open_requests_on_sigterm() {
     demo.line("echo on");
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.write_all(b"GET /slow?ms=500 HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
-    // This request comes on a later connection, so its answer means that the slow request has been read.
+    // This request comes on a later connection, so its response means that the slow request has been read.
     get(port, "/healthz");
     demo.signal(rustix::process::Signal::TERM);
     demo.line("stopping");

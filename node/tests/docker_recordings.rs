@@ -1,6 +1,5 @@
-//! Commands that were recorded between the docker program and a real engine, carried out again with a daemon. They are
-//! not part of this repository: the variable `RSWARM_DOCKER_RECORDINGS` names their directory. Busybox must be
-//! installed, for the programs in the containers.
+//! Replays recorded exchanges between the Docker CLI and a real engine against a daemon. The recordings are not part of
+//! this repository: `RSWARM_DOCKER_RECORDINGS` names their directory. The containers need busybox to be installed.
 
 #[path = "docker_recordings/comparison.rs"]
 mod comparison;
@@ -21,8 +20,8 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-/// Commands that may print something else than was recorded, and why.
-const OTHER_OUTPUT: &[(&str, &str)] = &[
+/// Commands whose output may differ from the recording, and why.
+const OUTPUT_EXCEPTIONS: &[(&str, &str)] = &[
     ("version", "it describes the machine and the parts of Docker's engine"),
     ("info", "it describes the machine and the parts of Docker's engine"),
     ("join-token-q", "another token"),
@@ -33,21 +32,21 @@ const OTHER_OUTPUT: &[(&str, &str)] = &[
     ("task-inspect", "JSON, which the other test compares"),
     ("inspect-after-rollback", "JSON, which the other test compares"),
     ("inspect-paused", "JSON, which the other test compares"),
-    ("service-update-image", "how often it tells the progress depends on the time"),
-    ("service-rollback", "how often it tells the progress depends on the time"),
-    ("service-ps", "tasks start while the test asks"),
+    ("service-update-image", "the number of progress lines depends on timing"),
+    ("service-rollback", "the number of progress lines depends on timing"),
+    ("service-ps", "tasks start during the test"),
     ("service-ps-job", "the recorded engine gave one task of a job no number"),
-    ("service-logs", "the tasks take turns"),
+    ("service-logs", "the tasks' lines interleave"),
     ("node-ps-running", "the recordings lack commands that replaced tasks"),
     ("ps-service-filter", "the containers are of another age"),
-    ("ps-pending", "the reason has other words"),
-    ("ps-nores", "the reason has other words"),
+    ("ps-pending", "the reason is worded differently"),
+    ("ps-nores", "the reason is worded differently"),
     ("ps-drained", "the recordings lack commands that replaced tasks"),
     ("stack-config", "it names the files of the recorded machine"),
-    ("stack-ps", "tasks start while the test asks"),
-    ("stack-services", "tasks start while the test asks"),
-    ("stack-deploy", "the docker program chooses the order by chance"),
-    ("stack-deploy-change", "the docker program chooses the order by chance"),
+    ("stack-ps", "tasks start during the test"),
+    ("stack-services", "tasks start during the test"),
+    ("stack-deploy", "the Docker CLI uses a random order"),
+    ("stack-deploy-change", "the Docker CLI uses a random order"),
     ("stack-rm", "the objects have another order"),
     ("images", "another image"),
     ("network-ls", "Docker's engine has networks of its own"),
@@ -56,7 +55,7 @@ const OTHER_OUTPUT: &[(&str, &str)] = &[
     ("stats", "another load"),
 ];
 
-/// The recordings; nothing if they or something that they need are missing, with a message.
+/// Loads the recordings, or reports a skip and returns `None` if they or their prerequisites are missing.
 fn recordings() -> Option<Vec<Recording>> {
     let Some(directory) = std::env::var_os("RSWARM_DOCKER_RECORDINGS").map(PathBuf::from) else {
         rswarm_testing::skip_optional!("RSWARM_DOCKER_RECORDINGS does not say where the recordings are");
@@ -74,12 +73,12 @@ fn load_images(node: &Node<'_>) {
     let path = node.sandbox.path("box.tar");
     for version in ["1", "2"] {
         fs::write(&path, image::archive(&format!("127.0.0.1:5000/box:{version}"))).expect("a file");
-        node.rswarm(&["image", "load", "-i", path.to_str().expect("a readable path")]).done();
+        node.rswarm(&["image", "load", "-i", path.to_str().expect("a UTF-8 path")]).success();
     }
 }
 
 #[test]
-fn recorded_requests_get_the_answers_of_docker() {
+fn recorded_requests_get_the_same_responses_as_from_docker() {
     let Some(recordings) = recordings() else { return };
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
@@ -109,23 +108,25 @@ fn the_docker_command_does_what_was_recorded() {
     load_images(&nodes[0]);
     write_stack(&sandbox, &recordings);
     let mut replay = Replay::new(&nodes[0], &recordings);
-    let hostname = replay.ask("GET", "/info", &Json::Null).1["Name"].as_str().expect("a name").to_owned();
+    let hostname = replay.call("GET", "/info", &Json::Null).1["Name"].as_str().expect("a name").to_owned();
     let mut found = Vec::new();
     for recording in &recordings {
         replay.prepare(recording);
-        // The first requests only read. Their answers have the ids that the command may name.
+        // The first requests only read. Their responses contain the IDs that the command may refer to.
         for exchange in recording.exchanges.iter().take_while(|exchange| exchange.method != "POST") {
             if exchange.method == "GET" {
                 replay.request(exchange, &mut Vec::new());
             }
         }
-        let own = |word: &String| if word == "vm" { Some(hostname.clone()) } else { replay.ids.word(word) };
-        let Some(words) = recording.message.iter().map(own).collect::<Option<Vec<String>>>() else {
+        let own = |word: &String| {
+            if word == "vm" { Some(hostname.clone()) } else { replay.ids.translate_arg(word) }
+        };
+        let Some(words) = recording.args.iter().map(own).collect::<Option<Vec<String>>>() else {
             continue;
         };
         let (code, output) = docker(&replay, &words, &recording.input);
-        let may_differ = OTHER_OUTPUT.iter().any(|(title, _)| *title == recording.title);
-        let [recorded, own] = [&recording.output, &output].map(|text| plain(text, &hostname));
+        let may_differ = OUTPUT_EXCEPTIONS.iter().any(|(title, _)| *title == recording.title);
+        let [recorded, own] = [&recording.output, &output].map(|text| normalize(text, &hostname));
         if code != Some(recording.code) || (!may_differ && recorded != own) {
             found.push(format!("docker {words:?}: exit {code:?}, not {}\n{output}", recording.code));
         }
@@ -133,7 +134,7 @@ fn the_docker_command_does_what_was_recorded() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
-/// The exit code and the output of a command, which is ended if it takes too long.
+/// The exit code and the output of a Docker command, which is killed on timeout.
 fn docker(replay: &Replay<'_, '_>, words: &[String], input: &str) -> (Option<i64>, String) {
     let mut command = Command::new("timeout");
     command
@@ -145,10 +146,10 @@ fn docker(replay: &Replay<'_, '_>, words: &[String], input: &str) -> (Option<i64
     command.env("DOCKER_CONFIG", replay.node.sandbox.path("docker"));
     command.env_remove("DOCKER_CONTEXT").env_remove("DOCKER_HOST");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
-    let mut child = command.spawn().expect("it runs");
-    // A command that reads nothing may have ended before.
+    let mut child = command.spawn().expect("the process is running");
+    // A command that reads no input may have exited already.
     let _ = child.stdin.take().expect("a pipe").write_all(input.as_bytes());
-    let output = child.wait_with_output().expect("it ends");
+    let output = child.wait_with_output().expect("the process exits");
     (output.status.code().map(i64::from), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
@@ -169,7 +170,7 @@ fn write_stack(sandbox: &Sandbox, recordings: &[Recording]) {
 }
 
 /// The lines of an output without ids, times and widths of columns.
-fn plain(output: &str, hostname: &str) -> Vec<String> {
+fn normalize(output: &str, hostname: &str) -> Vec<String> {
     const TIMES: [&str; 11] =
         ["Less", "About", "than", "a", "an", "second", "seconds", "minute", "minutes", "hour", "ago"];
     let is_time = |word: &str| {
@@ -182,7 +183,7 @@ fn plain(output: &str, hostname: &str) -> Vec<String> {
     };
     let mut lines = Vec::new();
     for line in output.lines() {
-        // Newer docker programs print the ids of a service's networks, and not their names.
+        // Newer Docker CLIs print the IDs of a service's networks instead of their names.
         let line = if line.starts_with("Networks: ") { "Networks:" } else { line };
         let mut words = Vec::new();
         for word in line.split_whitespace().filter(|word| !is_time(word)) {

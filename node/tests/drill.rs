@@ -8,20 +8,20 @@ use rswarm_chaos::lab::{Lab, require_root};
 use serde_json::Value;
 
 /// Allows one lab at a time: two labs under load would saturate all CPUs of a small machine.
-static TURN: Mutex<()> = Mutex::new(());
+static LAB_LOCK: Mutex<()> = Mutex::new(());
 
 /// Runs drills with the real binary on a lab of their own, and returns their reports.
-fn drilled(names: &[&str]) -> Result<Option<Vec<Value>>> {
+fn run_drills(names: &[&str]) -> Result<Option<Vec<Value>>> {
     if let Err(why) = require_root() {
         rswarm_testing::skip!("{why:#}");
         return Ok(None);
     }
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = LAB_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let base = Path::new(env!("CARGO_TARGET_TMPDIR")).join("drills");
-    Lab::down(&base, "drill").context("what an earlier run left can be removed")?;
+    Lab::down(&base, "drill").context("cannot remove the lab of an earlier run")?;
     let reports = tempfile::tempdir()?;
     let (json, html) = (reports.path().join("report.json"), reports.path().join("report.html"));
-    let ran = Command::new(env!("CARGO_BIN_EXE_rswarm"))
+    let result = Command::new(env!("CARGO_BIN_EXE_rswarm"))
         .args(["drill", "run", "--seed", "1", "--report"])
         .arg(&json)
         .arg("--report")
@@ -30,8 +30,8 @@ fn drilled(names: &[&str]) -> Result<Option<Vec<Value>>> {
         .env("RSWARM_LAB_DIR", &base)
         .output()?;
     let output =
-        format!("{}\n{}", String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
-    ensure!(ran.status.success(), "a promise was not kept, or could not be tried:\n{output}");
+        format!("{}\n{}", String::from_utf8_lossy(&result.stdout), String::from_utf8_lossy(&result.stderr));
+    ensure!(result.status.success(), "a drill failed or could not run:\n{output}");
     let page = fs::read_to_string(html)?;
     ensure!(
         page.contains("<svg") && names.iter().all(|name| page.contains(name)),
@@ -42,9 +42,9 @@ fn drilled(names: &[&str]) -> Result<Option<Vec<Value>>> {
 }
 
 #[test]
-fn a_lost_worker_costs_nothing_that_was_acknowledged() -> Result<()> {
+fn losing_a_worker_loses_no_acknowledged_write() -> Result<()> {
     let names = ["worker-power-off"];
-    let Some(reports) = drilled(&names)? else { return Ok(()) };
+    let Some(reports) = run_drills(&names)? else { return Ok(()) };
     ensure!(reports.len() == names.len(), "a report for each");
     for report in &reports {
         let value = |name: &str| {
@@ -54,7 +54,7 @@ fn a_lost_worker_costs_nothing_that_was_acknowledged() -> Result<()> {
                 .find_map(|line| line["value"].as_f64())
         };
         ensure!(value("writes_lost") == Some(0.0) && value("not_linearizable") == Some(0.0), "{report}");
-        ensure!(value("writes_acknowledged").is_some_and(|count| count >= 20.0), "load flowed: {report}");
+        ensure!(value("writes_acknowledged").is_some_and(|count| count >= 20.0), "too few writes: {report}");
         for line in report["lines"].as_array().into_iter().flatten() {
             println!("{line}");
         }
@@ -63,20 +63,21 @@ fn a_lost_worker_costs_nothing_that_was_acknowledged() -> Result<()> {
 }
 
 #[test]
-fn leaders_that_are_killed_take_nothing_acknowledged_with_them() -> Result<()> {
+fn killing_leaders_loses_no_acknowledged_write() -> Result<()> {
     if let Err(why) = require_root() {
         rswarm_testing::skip!("{why:#}");
         return Ok(());
     }
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = LAB_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let base = Path::new(env!("CARGO_TARGET_TMPDIR")).join("drills");
-    Lab::down(&base, "kills").context("what an earlier run left can be removed")?;
-    let ran = Command::new(env!("CARGO_BIN_EXE_rswarm"))
+    Lab::down(&base, "kills").context("cannot remove the lab of an earlier run")?;
+    let result = Command::new(env!("CARGO_BIN_EXE_rswarm"))
         .args(["bench", "leader-kill", "--trials", "2", "--name", "kills", "--json"])
         .env("RSWARM_LAB_DIR", &base)
         .output()?;
-    let (printed, output) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
-    ensure!(ran.status.success(), "it could not be tried:\n{output}");
+    let (printed, output) =
+        (String::from_utf8_lossy(&result.stdout), String::from_utf8_lossy(&result.stderr));
+    ensure!(result.status.success(), "the benchmark could not run:\n{output}");
     let figures: Vec<Value> = printed.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     let value = |goal: &str| figures.iter().find(|figure| figure["goal"] == goal)?["value"].as_f64();
     ensure!(value("raft.leader_loss.lost") == Some(0.0), "{output}");

@@ -37,17 +37,17 @@ struct Pebble {
 impl Lab {
     fn new() -> Self {
         let sandbox = Sandbox::open().expect("this test needs root");
-        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
-        std::fs::write(sandbox.path("api.pem"), made.cert.pem()).expect("a file");
-        std::fs::write(sandbox.path("api.key"), made.signing_key.serialize_pem()).expect("a file");
-        let mut lab = Self { dns: None, api_pem: made.cert.pem(), sandbox };
+        let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
+        std::fs::write(sandbox.path("api.pem"), generated.cert.pem()).expect("a file");
+        std::fs::write(sandbox.path("api.key"), generated.signing_key.serialize_pem()).expect("a file");
+        let mut lab = Self { dns: None, api_pem: generated.cert.pem(), sandbox };
         lab.resolve_to("127.0.0.1");
         lab
     }
 
     fn spawn(&self, command: &mut Command) -> Process {
         let spawned = self.sandbox.netns.run(|| command.stdout(Stdio::null()).stderr(Stdio::null()).spawn());
-        Process(spawned.expect("the namespace is there").expect("Pebble is installed"))
+        Process(spawned.expect("the namespace exists").expect("Pebble is installed"))
     }
 
     /// Lets all names resolve to an address, or to none.
@@ -103,11 +103,11 @@ impl Lab {
                 (self.sandbox.machine(&format!("n{number}")), format!("127.0.0.{number}"));
             node.start_with(|command| command.env("SSL_CERT_FILE", self.sandbox.path("api.pem")));
             match nodes.first() {
-                None => node.init(&address).done(),
-                Some(first) => node.join(&first.token("manager"), "127.0.0.1", &address).done(),
+                None => node.init(&address).success(),
+                Some(first) => node.join(&first.token("manager"), "127.0.0.1", &address).success(),
             };
             if number < managers {
-                node.rswarm(&["node", "update", "--http=false", &node.node_id()]).done();
+                node.rswarm(&["node", "update", "--http=false", &node.node_id()]).success();
             }
             nodes.push(node);
         }
@@ -128,7 +128,7 @@ fn enable(node: &Node<'_>, ca: &Pebble, options: &[&str]) {
         &[&["http", "enable", "--acme-email", "ops@example.com", "--acme-server", &directory], options]
             .concat(),
     )
-    .done();
+    .success();
 }
 
 fn serve(node: &Node<'_>, host: &str) {
@@ -142,7 +142,7 @@ fn serve(node: &Node<'_>, host: &str) {
         host,
         "rswarm/demo",
     ])
-    .done();
+    .success();
 }
 
 #[test]
@@ -160,11 +160,11 @@ fn another_ca_reissues_certificates_and_the_former_ones_are_served_until_then() 
     assert!(lab.served(&staging, "a.test").is_some());
     let key = lab.sandbox.path("eab");
     std::fs::write(&key, format!("{EAB_KEY}\n")).expect("a file");
-    node.rswarm(&["secret", "create", "eab", key.to_str().expect("a readable path")]).done();
+    node.rswarm(&["secret", "create", "eab", key.to_str().expect("a UTF-8 path")]).success();
     enable(&node, &production, &["--acme-eab-kid", "kid", "--acme-eab-secret", "eab"]);
     node.until("the second CA issues", |_| lab.served(&production, "a.test").is_some());
     let first = lab.served(&production, "a.test");
-    node.rswarm(&["secret", "rm", "acme-a.test"]).done();
+    node.rswarm(&["secret", "rm", "acme-a.test"]).success();
     node.until("a removed certificate is replaced", |_| {
         lab.served(&production, "a.test").is_some_and(|it| Some(it) != first)
     });
@@ -181,7 +181,7 @@ fn a_ca_that_has_lost_its_accounts_gets_a_new_one() {
     let rebuilt = lab.pebble(14_000, false, 0);
     serve(&node, "b.test");
     node.until("the rebuilt CA issues", |_| lab.served(&rebuilt, "b.test").is_some());
-    node.rswarm(&["http", "renew", "a.test"]).done();
+    node.rswarm(&["http", "renew", "a.test"]).success();
     node.until("the renewed certificate is served", |_| lab.served(&rebuilt, "a.test").is_some());
 }
 
@@ -202,12 +202,12 @@ fn a_failed_order_is_explained_and_retried_on_request() {
         .netns
         .run(|| std::net::TcpStream::connect("127.0.0.1:8055"))
         .expect("a namespace")
-        .expect("it listens");
+        .expect("the server listens");
     let body = r#"{"ip":"127.0.0.1"}"#;
     let request = format!("POST /set-default-ipv4 HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     std::io::Write::write_all(&mut stream, request.as_bytes()).expect("it is open");
     assert!(std::io::read_to_string(stream).is_ok_and(|response| response.contains(" 200 ")));
-    assert!(node.rswarm(&["http", "renew"]).done().contains("a.test: issued"));
+    assert!(node.rswarm(&["http", "renew"]).success().contains("a.test: issued"));
     node.until("the certificate is served", |_| lab.served(&ca, "a.test").is_some());
     drop(dns);
 }
@@ -221,12 +221,12 @@ fn orders_survive_the_loss_of_the_leader_without_a_backoff_or_a_second_account()
     let routes = hosts.map(|host| format!("--http={host}"));
     let create =
         ["service", "create", "-d", "--name", "web"].into_iter().chain(routes.iter().map(String::as_str));
-    nodes[0].rswarm(&create.chain(["rswarm/demo"]).collect::<Vec<_>>()).done();
+    nodes[0].rswarm(&create.chain(["rswarm/demo"]).collect::<Vec<_>>()).success();
     nodes[0].until("an order is in progress", |node| node.rswarm(&["http", "ls"]).out.contains("ordered"));
-    nodes[0].child.as_mut().expect("it runs").kill().expect("it is ours");
+    nodes[0].child.as_mut().expect("the process is running").kill().expect("the child process exists");
     for host in hosts {
         nodes[2].until("the next leader obtains it", |_| lab.served(&ca, host).is_some());
     }
-    let secrets = nodes[2].rswarm(&["secret", "ls", "--format", "{{.Name}}"]).done();
+    let secrets = nodes[2].rswarm(&["secret", "ls", "--format", "{{.Name}}"]).success();
     assert_eq!(secrets.matches("acme-account").count(), 1, "{secrets}");
 }

@@ -1,4 +1,4 @@
-//! Labs of an ordinary user, made and broken by the real binary with its privileges dropped.
+//! Rootless labs, created and disrupted by the real binary with its privileges dropped.
 //!
 //! If root runs these tests, they change to another user for the commands; otherwise the commands run as the
 //! same user.
@@ -21,14 +21,14 @@ use nix::{
 };
 use tempfile::TempDir;
 
-/// Allows one test at a time, because a program cannot be executed while it is being copied and another test
+/// Allows one test at a time, because a binary cannot be executed while it is being copied and another test
 /// forks.
-static TURN: Mutex<()> = Mutex::new(());
+static TEST_LOCK: Mutex<()> = Mutex::new(());
 
 /// A user that owns no files.
 const NOBODY: u32 = 65_534;
 
-/// The directory of an ordinary user: the program, and a directory for labs.
+/// The directory of an ordinary user: the binary, and a directory for labs.
 struct User {
     directory: TempDir,
 }
@@ -49,21 +49,21 @@ impl User {
         self.directory.path().join("home/labs")
     }
 
-    /// A command that runs as this user. `first` still runs as the user who runs the test.
+    /// A command that runs as this user. `setup` still runs as the user who runs the test.
     fn command(
         &self,
-        words: &[&str],
-        first: impl Fn() -> std::io::Result<()> + Send + Sync + 'static,
+        args: &[&str],
+        setup: impl Fn() -> std::io::Result<()> + Send + Sync + 'static,
     ) -> Command {
         let mut command = Command::new(self.directory.path().join("rswarm"));
-        command.args(words).env("RSWARM_LAB_DIR", self.labs()).env_remove("HOME");
+        command.args(args).env("RSWARM_LAB_DIR", self.labs()).env_remove("HOME");
         command.current_dir(self.directory.path().join("home"));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let root = geteuid().is_root();
         // SAFETY: the closure makes system calls only.
         unsafe {
             command.pre_exec(move || {
-                first()?;
+                setup()?;
                 if root && geteuid().is_root() {
                     setgroups(&[])?;
                     setresgid(Gid::from_raw(NOBODY), Gid::from_raw(NOBODY), Gid::from_raw(NOBODY))?;
@@ -75,26 +75,26 @@ impl User {
         command
     }
 
-    fn run(&self, words: &[&str]) -> Result<Output> {
-        self.command(words, || Ok(())).output().with_context(|| format!("cannot run {words:?}"))
+    fn run(&self, args: &[&str]) -> Result<Output> {
+        self.command(args, || Ok(())).output().with_context(|| format!("cannot run {args:?}"))
     }
 
-    fn ok(&self, words: &[&str]) -> Result<String> {
-        let output = self.run(words)?;
-        let (message, cried) = (text(&output.stdout), text(&output.stderr));
-        ensure!(output.status.success(), "{words:?} ended with {}: {message}\n{cried}", output.status);
-        Ok(message)
+    fn ok(&self, args: &[&str]) -> Result<String> {
+        let output = self.run(args)?;
+        let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
+        ensure!(output.status.success(), "{args:?} exited with {}: {stdout}\n{stderr}", output.status);
+        Ok(stdout)
     }
 
     /// The processes that have this user's directory on their command line.
     fn processes(&self) -> Vec<String> {
-        let place = self.directory.path().to_string_lossy().into_owned();
+        let path = self.directory.path().to_string_lossy().into_owned();
         let lines = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| {
             entry.file_name().to_str()?.parse::<u32>().ok()?;
             let line = fs::read(entry.path().join("cmdline")).ok()?;
             Some(String::from_utf8_lossy(&line).replace('\0', " "))
         });
-        lines.filter(|line| line.contains(&place)).collect()
+        lines.filter(|line| line.contains(&path)).collect()
     }
 }
 
@@ -113,7 +113,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// Whether ordinary users may create user namespaces on this machine.
-fn allowed() -> bool {
+fn has_user_namespaces() -> bool {
     let mut command = Command::new("/proc/self/exe");
     command.arg("--list").stdout(Stdio::null());
     let root = geteuid().is_root();
@@ -145,18 +145,18 @@ fn get(url: &str) -> Result<String> {
 }
 
 fn eventually(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
-    let end = Instant::now() + Duration::from_secs(30);
+    let deadline = Instant::now() + Duration::from_secs(30);
     while !holds()? {
-        ensure!(Instant::now() < end, "waited in vain until {what}");
+        ensure!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
     Ok(())
 }
 
 #[test]
-fn an_ordinary_user_has_a_lab_that_answers_on_this_machine() -> Result<()> {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    if !allowed() {
+fn a_rootless_lab_is_reachable_from_the_host() -> Result<()> {
+    let _guard = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    if !has_user_namespaces() {
         return Ok(());
     }
     let user = User::new()?;
@@ -167,23 +167,23 @@ fn an_ordinary_user_has_a_lab_that_answers_on_this_machine() -> Result<()> {
     let response = get(url)?;
     ensure!(response.starts_with("HTTP/1.1 200") && response.contains("service: web"), "{response}");
 
-    let other_shell = |words: &[&str]| user.ok(&[&["lab"], words].concat());
-    ensure!(other_shell(&["ls"])?.contains("whole"), "it is listed");
-    let output = other_shell(&["exec", "--name", "mine", "n2", "--", "rswarm", "status"])?;
+    let run_lab = |args: &[&str]| user.ok(&[&["lab"], args].concat());
+    ensure!(run_lab(&["ls"])?.contains("whole"), "the lab must be listed");
+    let output = run_lab(&["exec", "--name", "mine", "n2", "--", "rswarm", "status"])?;
     ensure!(output.contains("This node   n2"), "{output}");
 
-    other_shell(&["pause", "--name", "mine", "n2"])?;
-    let status = || other_shell(&["status", "--name", "mine"]);
+    run_lab(&["pause", "--name", "mine", "n2"])?;
+    let status = || run_lab(&["status", "--name", "mine"]);
     ensure!(status()?.contains("paused"), "{}", status()?);
-    other_shell(&["resume", "--name", "mine", "n2"])?;
+    run_lab(&["resume", "--name", "mine", "n2"])?;
     ensure!(!status()?.contains("paused"), "{}", status()?);
 
-    other_shell(&["kill", "--name", "mine", "n2"])?;
+    run_lab(&["kill", "--name", "mine", "n2"])?;
     ensure!(status()?.contains(" off "), "{}", status()?);
-    ensure!(get(url)?.contains("node: n1"), "what is left answers at the same address");
-    other_shell(&["start", "--name", "mine", "n2"])?;
+    ensure!(get(url)?.contains("node: n1"), "the remaining node serves at the same address");
+    run_lab(&["start", "--name", "mine", "n2"])?;
     eventually("the node is back", || {
-        let nodes = other_shell(&[
+        let nodes = run_lab(&[
             "exec",
             "--name",
             "mine",
@@ -199,45 +199,48 @@ fn an_ordinary_user_has_a_lab_that_answers_on_this_machine() -> Result<()> {
     })?;
 
     // Relative paths refer to the directory in which the command is typed.
-    other_shell(&["kill", "--name", "mine", "n1", "n2"])?;
-    other_shell(&["save", "mine", "mine.tar.zst"])?;
-    ensure!(user.directory.path().join("home/mine.tar.zst").exists(), "it is elsewhere");
-    other_shell(&["down", "--name", "mine"])?;
-    other_shell(&["load", "mine.tar.zst"])?;
-    eventually("the saved lab comes to itself", || {
+    run_lab(&["kill", "--name", "mine", "n1", "n2"])?;
+    run_lab(&["save", "mine", "mine.tar.zst"])?;
+    ensure!(
+        user.directory.path().join("home/mine.tar.zst").exists(),
+        "the archive is not in the working directory"
+    );
+    run_lab(&["down", "--name", "mine"])?;
+    run_lab(&["load", "mine.tar.zst"])?;
+    eventually("the loaded lab runs its service", || {
         let services = user.run(&["lab", "exec", "--name", "mine", "n1", "--", "rswarm", "service", "ls"])?;
         Ok(text(&services.stdout).contains("2/2") || text(&services.stdout).contains("1/1"))
     })?;
 
-    other_shell(&["down", "--name", "mine"])?;
+    run_lab(&["down", "--name", "mine"])?;
     ensure!(!user.labs().exists(), "the directory of labs is gone");
     ensure!(user.processes().is_empty(), "left: {:?}", user.processes());
-    ensure!(get(url).is_err(), "nothing answers any more");
+    ensure!(get(url).is_err(), "nothing responds any more");
     Ok(())
 }
 
 #[test]
-fn a_lab_outlives_a_closed_output() -> Result<()> {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    if !allowed() {
+fn a_lab_survives_a_closed_stdout() -> Result<()> {
+    let _guard = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    if !has_user_namespaces() {
         return Ok(());
     }
     let user = User::new()?;
     let mut child = user.command(&["lab", "up", "--nodes", "1", "--name", "short"], || Ok(())).spawn()?;
     drop(child.stdout.take());
-    let mut cried = String::new();
-    child.stderr.take().context("its errors are piped")?.read_to_string(&mut cried)?;
-    ensure!(child.wait()?.success(), "{cried}");
-    ensure!(user.ok(&["lab", "status", "--name", "short"])?.contains("running"), "it is there");
+    let mut stderr = String::new();
+    child.stderr.take().context("its errors are piped")?.read_to_string(&mut stderr)?;
+    ensure!(child.wait()?.success(), "{stderr}");
+    ensure!(user.ok(&["lab", "status", "--name", "short"])?.contains("running"), "the lab must be running");
     user.ok(&["lab", "down", "--name", "short"])?;
     ensure!(user.processes().is_empty(), "left: {:?}", user.processes());
     Ok(())
 }
 
 #[test]
-fn without_user_namespaces_the_error_names_the_cure() -> Result<()> {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    if !allowed() {
+fn without_user_namespaces_the_error_suggests_a_fix() -> Result<()> {
+    let _guard = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    if !has_user_namespaces() {
         return Ok(());
     }
     let user = User::new()?;
@@ -253,10 +256,10 @@ fn without_user_namespaces_the_error_names_the_cure() -> Result<()> {
     let labs = user.directory.path().join("labs");
     let mut command = user.command(&["lab", "up", "--name", "mine"], confined);
     let output = command.env("RSWARM_LAB_DIR", &labs).output()?;
-    let cried = text(&output.stderr);
-    ensure!(!output.status.success(), "{cried}");
-    ensure!(cried.contains("/proc/sys/user/max_user_namespaces") && cried.contains("sudo"), "{cried}");
-    ensure!(cried.lines().count() == 1, "one clear error: {cried}");
-    ensure!(!labs.exists() && user.processes().is_empty(), "nothing is left half made");
+    let stderr = text(&output.stderr);
+    ensure!(!output.status.success(), "{stderr}");
+    ensure!(stderr.contains("/proc/sys/user/max_user_namespaces") && stderr.contains("sudo"), "{stderr}");
+    ensure!(stderr.lines().count() == 1, "one clear error: {stderr}");
+    ensure!(!labs.exists() && user.processes().is_empty(), "a partial lab was left behind");
     Ok(())
 }

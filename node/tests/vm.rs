@@ -1,4 +1,4 @@
-//! A node in a virtual machine with its own kernel: everything from `init` to a service that answers, and the
+//! A node in a virtual machine with its own kernel: everything from `init` to a service that responds, and the
 //! state after a power cut.
 //!
 //! Needs QEMU and a kernel with its modules, or in part user-mode Linux; skipped without them. See `rswarm_chaos::vm`.
@@ -22,21 +22,20 @@ use std::time::Duration;
 /// An emulated CPU is slow.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// These claims take minutes, so they run only if they are named.
-const ON_REQUEST: [&str; 2] =
-    ["volumes_hold_what_file_servers_have", "what_a_container_writes_is_limited_on_xfs"];
+/// These tests take minutes, so they run only if they are named.
+const ON_REQUEST: [&str; 2] = ["volumes_mount_nfs_and_smb_shares", "the_writable_layer_is_limited_on_xfs"];
 
-/// Claims whose containers need no networks, so that user-mode Linux does as well as QEMU.
+/// Tests whose containers need no networks, so they run on user-mode Linux as well as on QEMU.
 const WITHOUT_NETWORKS: [&str; 3] = [
     "a_distributions_own_kernel_fills_volumes_from_images",
     "a_clock_that_was_ahead_at_the_start_leaves_no_wrong_times",
     "a_manager_that_loses_power_has_lost_nothing_it_acknowledged",
 ];
 
-type Claim = (&'static str, fn() -> Result<(), String>);
+type Test = (&'static str, fn() -> Result<(), String>);
 
-const CLAIMS: [Claim; 6] = [
-    ("a_distributions_own_kernel_carries_a_node", demo),
+const TESTS: [Test; 6] = [
+    ("a_node_runs_on_a_distribution_kernel", demo),
     (WITHOUT_NETWORKS[0], old_overlay::fills_volumes),
     (WITHOUT_NETWORKS[1], clock::ahead),
     (WITHOUT_NETWORKS[2], power::cut),
@@ -49,15 +48,15 @@ fn main() -> ExitCode {
         return code;
     }
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let story = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        [power::INSIDE] => Some(power::inside()),
-        [clock::INSIDE] => Some(clock::inside()),
-        [old_overlay::INSIDE] => Some(old_overlay::inside()),
-        [layers::INSIDE] => Some(layers::inside()),
-        [volumes::INSIDE, ..] => Some(volumes::inside(&args[1..])),
+    let guest_result = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        [power::GUEST_COMMAND] => Some(power::guest_main()),
+        [clock::GUEST_COMMAND] => Some(clock::guest_main()),
+        [old_overlay::GUEST_COMMAND] => Some(old_overlay::guest_main()),
+        [layers::GUEST_COMMAND] => Some(layers::guest_main()),
+        [volumes::GUEST_COMMAND, ..] => Some(volumes::guest_main(&args[1..])),
         _ => None,
     };
-    match story {
+    match guest_result {
         Some(Ok(())) => return ExitCode::SUCCESS,
         Some(Err(error)) => {
             println!("{error}");
@@ -67,10 +66,10 @@ fn main() -> ExitCode {
     }
     let list = args.iter().any(|arg| arg == "--list");
     let filters: Vec<&String> = args.iter().filter(|arg| !arg.starts_with('-')).collect();
-    let requested =
+    let is_selected =
         |name: &str| filters.is_empty() || filters.iter().any(|filter| name.contains(filter.as_str()));
     let mut code = ExitCode::SUCCESS;
-    for (name, claim) in CLAIMS.into_iter().filter(|(name, _)| requested(name)) {
+    for (name, test) in TESTS.into_iter().filter(|(name, _)| is_selected(name)) {
         if list {
             println!("{name}: test");
             continue;
@@ -80,14 +79,14 @@ fn main() -> ExitCode {
             continue;
         }
         let missing = match WITHOUT_NETWORKS.contains(&name) {
-            true => Kernel::without_networks().err().map(message),
+            true => Kernel::without_networks().err().map(format_error),
             false => vm::missing(),
         };
         if let Some(why) = missing {
             eprintln!("test {name} ... skipped: {why}");
             continue;
         }
-        match claim() {
+        match test() {
             Ok(()) => println!("test {name} ... ok"),
             Err(why) => {
                 println!("test {name} ... FAILED: {why}");
@@ -100,11 +99,11 @@ fn main() -> ExitCode {
 
 /// A virtual machine with rswarm.
 fn machine(command: &[&str]) -> Result<Machine, String> {
-    let kernel = Kernel::without_networks().map_err(message)?;
+    let kernel = Kernel::without_networks().map_err(format_error)?;
     println!("a machine with Linux {}:", kernel.release);
     Ok(Machine {
         kernel,
-        init: this()?,
+        init: test_binary()?,
         programs: vec![(env!("CARGO_BIN_EXE_rswarm").into(), "rswarm".into())],
         modules: NEEDED.map(str::to_owned).to_vec(),
         command: command.iter().map(|word| (*word).to_owned()).collect(),
@@ -115,28 +114,28 @@ fn machine(command: &[&str]) -> Result<Machine, String> {
     })
 }
 
-/// Runs a command of this program in a machine with rswarm.
-fn tell(command: &str) -> Result<(), String> {
+/// Runs a subcommand of this test binary in a virtual machine with rswarm.
+fn run_in_guest(command: &str) -> Result<(), String> {
     let mut machine = machine(&["/bin/story", command])?;
-    machine.programs.push((this()?, "story".into()));
-    let ran = machine.run(TIMEOUT, |line| println!("  {line}")).map_err(message)?;
-    if ran.code == 0 { Ok(()) } else { Err(format!("the story ended with {}", ran.code)) }
+    machine.programs.push((test_binary()?, "story".into()));
+    let result = machine.run(TIMEOUT, |line| println!("  {line}")).map_err(format_error)?;
+    if result.code == 0 { Ok(()) } else { Err(format!("the guest exited with {}", result.code)) }
 }
 
-fn this() -> Result<PathBuf, String> {
+fn test_binary() -> Result<PathBuf, String> {
     std::env::current_exe().map_err(|error| error.to_string())
 }
 
-fn message(error: anyhow::Error) -> String {
+fn format_error(error: anyhow::Error) -> String {
     format!("{error:#}")
 }
 
-/// `lab up --demo` succeeds only if the service has answered.
+/// `lab up --demo` succeeds only if the service has responded.
 fn demo() -> Result<(), String> {
     let machine = machine(&["/bin/rswarm", "lab", "up", "--nodes", "1", "--demo"])?;
-    let ran = machine.run(TIMEOUT, |line| println!("  {line}")).map_err(message)?;
-    if ran.code == 0 && ran.console.contains("serving at http://") {
+    let result = machine.run(TIMEOUT, |line| println!("  {line}")).map_err(format_error)?;
+    if result.code == 0 && result.console.contains("serving at http://") {
         return Ok(());
     }
-    Err(format!("`rswarm lab up` ended with {}", ran.code))
+    Err(format!("`rswarm lab up` exited with {}", result.code))
 }

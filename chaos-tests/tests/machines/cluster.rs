@@ -1,4 +1,4 @@
-//! A cluster of real daemons for test stories: commands, conditions with deadlines, and checks from outside.
+//! A cluster of real daemons for test scenarios, with helpers to run commands, wait for conditions and probe services.
 
 use std::{
     fmt::Write as _,
@@ -18,22 +18,22 @@ use rswarm_chaos::lab::{Lab, Options, Ran, require_root};
 use rswarm_netoverlay::device::netns::Netns;
 use serde_json::Value;
 
-/// One cluster at a time, so that stories do not load each other's machine.
-static TURN: Mutex<()> = Mutex::new(());
+/// Allows one cluster at a time, so that scenarios do not compete for the machine.
+static CLUSTER_LOCK: Mutex<()> = Mutex::new(());
 
-/// The number of lines of a daemon's log that a failed story prints.
+/// The number of lines of a daemon's log that a failed scenario prints.
 const LOG_LINES: usize = 40;
 
-/// The factor by which a shared machine may be slower.
-const TIMEOUT: u64 = 3;
+/// Timeouts are multiplied by this factor to allow for a busy machine.
+const TIMEOUT_FACTOR: u64 = 3;
 
 /// The shortest and the longest pause between checks of a condition.
-const LOOK: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(100)];
+const POLL_INTERVAL_RANGE: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(100)];
 
-/// Runs a story on a new cluster of `nodes` nodes, of which the first `managers` are managers. If it fails,
-/// the ends of all daemons' logs are printed.
-pub fn scenario(name: &str, nodes: u8, managers: u8, tell: impl FnOnce(&Cluster) -> Result<()>) {
-    stage(
+/// Runs a scenario on a new cluster of `nodes` nodes, of which the first `managers` are managers. If it fails, the tail
+/// of each daemon's log is printed.
+pub fn scenario(name: &str, nodes: u8, managers: u8, test: impl FnOnce(&Cluster) -> Result<()>) {
+    run_scenario(
         name,
         nodes,
         managers,
@@ -41,73 +41,74 @@ pub fn scenario(name: &str, nodes: u8, managers: u8, tell: impl FnOnce(&Cluster)
         |cluster| {
             for node in cluster.lab.names()? {
                 eventually(&format!("{node} is ready"), 20, || {
-                    let reachable = cluster.of_node("n1", &node, "ManagerStatus")?;
-                    Ok(cluster.of_node("n1", &node, "Status")? == "Ready" && reachable != "Unreachable")
+                    let reachable = cluster.node_column("n1", &node, "ManagerStatus")?;
+                    Ok(cluster.node_column("n1", &node, "Status")? == "Ready" && reachable != "Unreachable")
                 })?;
             }
-            tell(cluster)
+            test(cluster)
         },
     );
 }
 
 /// As [`scenario`], on bare machines: `rswarm` is on their path, and nothing runs. No cluster is formed, and the
 /// machines' own daemons write their logs.
-pub fn bare_machines(name: &str, nodes: u8, tell: impl FnOnce(&Cluster) -> Result<()>) {
+pub fn bare_machines(name: &str, nodes: u8, test: impl FnOnce(&Cluster) -> Result<()>) {
     let idle = ["sleep", "1000000"].map(String::from).to_vec();
-    stage(name, nodes, 1, |options| options.daemon_command = Some(idle), tell);
+    run_scenario(name, nodes, 1, |options| options.daemon_command = Some(idle), test);
 }
 
 /// As [`scenario`], on nodes whose daemons run but have not formed a cluster.
-pub fn unjoined_nodes(name: &str, nodes: u8, tell: impl FnOnce(&Cluster) -> Result<()>) {
-    stage(name, nodes, 1, |options| options.forms_cluster = false, tell);
+pub fn unjoined_nodes(name: &str, nodes: u8, test: impl FnOnce(&Cluster) -> Result<()>) {
+    run_scenario(name, nodes, 1, |options| options.forms_cluster = false, test);
 }
 
-fn stage(
+fn run_scenario(
     name: &str,
     nodes: u8,
     managers: u8,
     configure: impl FnOnce(&mut Options),
-    tell: impl FnOnce(&Cluster) -> Result<()>,
+    test: impl FnOnce(&Cluster) -> Result<()>,
 ) {
     if let Err(why) = require_root() {
         rswarm_testing::skip!("{why:#}");
         return;
     }
-    // A story that failed has reported that itself.
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    // The scenario that poisoned the lock has already reported its failure.
+    let _guard = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let base = Path::new(env!("CARGO_TARGET_TMPDIR")).join("labs");
     let mut options =
-        Options { name: name.to_string(), nodes, managers, base: base.clone(), ..Options::new(program()) };
+        Options { name: name.to_string(), nodes, managers, base: base.clone(), ..Options::new(binary()) };
     configure(&mut options);
-    Lab::down(&base, name).expect("what an earlier run left can be removed");
-    let began = Instant::now();
-    let lab = Lab::up(&options).unwrap_or_else(|error| panic!("no cluster: {error:#}"));
-    eprintln!("{name}: a cluster of {nodes} after {:.1?}", began.elapsed());
+    Lab::down(&base, name).expect("cannot remove the lab of an earlier run");
+    let started_at = Instant::now();
+    let lab = Lab::up(&options).unwrap_or_else(|error| panic!("cannot start the cluster: {error:#}"));
+    eprintln!("{name}: started {nodes} nodes in {:.1?}", started_at.elapsed());
     let cluster = Cluster { lab };
-    if let Err(error) = tell(&cluster) {
+    if let Err(error) = test(&cluster) {
         panic!("{name}: {error:#}");
     }
-    eprintln!("{name}: told in {:.1?}", began.elapsed());
+    eprintln!("{name}: passed in {:.1?}", started_at.elapsed());
 }
 
-/// The `rswarm` binary of the profile of these tests, built again if it is missing or older than its sources.
-pub fn program() -> PathBuf {
-    static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
-    PROGRAM.get_or_init(|| build().unwrap_or_else(|error| panic!("no rswarm to test: {error:#}"))).clone()
+/// The `rswarm` binary in the Cargo profile of these tests, rebuilt if it is missing or older than its sources.
+pub fn binary() -> PathBuf {
+    static BINARY: OnceLock<PathBuf> = OnceLock::new();
+    BINARY.get_or_init(|| build().unwrap_or_else(|error| panic!("no rswarm to test: {error:#}"))).clone()
 }
 
 fn build() -> Result<PathBuf> {
-    let own = std::env::current_exe().context("cannot find this test")?;
-    let directory = own.parent().and_then(Path::parent).context("a test lies in target/PROFILE/deps")?;
-    let program = directory.join("rswarm");
-    if is_fresh(&program) {
-        return Ok(program);
+    let test_binary = std::env::current_exe().context("cannot find this test")?;
+    let directory =
+        test_binary.parent().and_then(Path::parent).context("the test is not in target/PROFILE/deps")?;
+    let binary = directory.join("rswarm");
+    if is_fresh(&binary) {
+        return Ok(binary);
     }
     let profile = match directory.file_name().and_then(|name| name.to_str()) {
         Some("debug") | None => "dev",
         Some(profile) => profile,
     };
-    eprintln!("building {}", program.display());
+    eprintln!("building {}", binary.display());
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| env!("CARGO").into());
     let mut build = Command::new(cargo);
     // The whole workspace, as `cargo test` does: a package alone gets other features of its dependencies.
@@ -115,23 +116,23 @@ fn build() -> Result<PathBuf> {
     build.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     // The variables that cargo sets for a test would cause dependencies that read them to be built again.
     for (name, _) in std::env::vars_os() {
-        let output = name.to_str().is_some_and(|name| {
+        let is_set_by_cargo = name.to_str().is_some_and(|name| {
             ["CARGO_MANIFEST_", "CARGO_PKG_"].iter().any(|prefix| name.starts_with(prefix))
         });
-        if output {
+        if is_set_by_cargo {
             build.env_remove(name);
         }
     }
     let built = build.status().context("cannot run cargo")?;
     ensure!(built.success(), "cargo cannot build rswarm");
-    ensure!(program.exists(), "cargo built rswarm, but not as {}", program.display());
-    Ok(program)
+    ensure!(binary.exists(), "cargo built rswarm, but not as {}", binary.display());
+    Ok(binary)
 }
 
-/// Whether the program is newer than all its sources.
-fn is_fresh(program: &Path) -> bool {
-    let changed = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.modified());
-    let Ok(built) = changed(program) else { return false };
+/// Whether the binary is newer than all its sources.
+fn is_fresh(binary: &Path) -> bool {
+    let modified = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.modified());
+    let Ok(built) = modified(binary) else { return false };
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let crates =
         ["control", "proto", "raft", "netoverlay", "containers", "client", "cli", "node", "chaos-tests"];
@@ -141,7 +142,7 @@ fn is_fresh(program: &Path) -> bool {
         if path.is_dir() {
             let entries = fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path());
             rest.extend(entries.filter(|path| !path.ends_with("tests")));
-        } else if changed(&path).is_ok_and(|at| at > built) {
+        } else if modified(&path).is_ok_and(|at| at > built) {
             return false;
         }
     }
@@ -174,41 +175,46 @@ impl Cluster {
         self.lab.directory().join(node).join("state")
     }
 
-    pub fn rswarm(&self, node: &str, words: &[&str]) -> Result<Ran> {
-        self.lab.node(node).rswarm(words)
+    pub fn rswarm(&self, node: &str, args: &[&str]) -> Result<Ran> {
+        self.lab.node(node).rswarm(args)
     }
 
     /// Runs `rswarm` on a node, where it must succeed, and returns what it printed.
-    pub fn ok(&self, node: &str, words: &[&str]) -> Result<String> {
-        self.rswarm(node, words)?.ok()
+    pub fn ok(&self, node: &str, args: &[&str]) -> Result<String> {
+        self.rswarm(node, args)?.ok()
     }
 
     /// Creates a service without tasks, as a client that gives up after a second.
     pub fn write(&self, node: &str, name: &str) -> Result<()> {
-        let words = ["service", "create", "--detach", "--name", name, "--replicas", "0", "rswarm/demo"];
-        let ran = self.lab.node(node).rswarm_within(&words, Duration::from_secs(1))?;
-        ran.ok().map(drop)
+        let args = ["service", "create", "--detach", "--name", name, "--replicas", "0", "rswarm/demo"];
+        let result = self.lab.node(node).rswarm_within(&args, Duration::from_secs(1))?;
+        result.ok().map(drop)
     }
 
     /// Runs `rswarm` on a node, where it must fail, and returns its error.
-    pub fn rejected(&self, node: &str, words: &[&str]) -> Result<String> {
-        let ran = self.rswarm(node, words)?;
-        ensure!(ran.code != 0, "{} should have failed; it printed: {}", ran.command, ran.stdout);
-        ensure!(ran.stderr.contains("rror"), "{} failed without an error: {}", ran.command, ran.stderr);
-        Ok(ran.stderr)
+    pub fn rejected(&self, node: &str, args: &[&str]) -> Result<String> {
+        let result = self.rswarm(node, args)?;
+        ensure!(result.code != 0, "{} should have failed; it printed: {}", result.command, result.stdout);
+        ensure!(
+            result.stderr.contains("rror"),
+            "{} failed without an error: {}",
+            result.command,
+            result.stderr
+        );
+        Ok(result.stderr)
     }
 
     /// As [`Self::rejected`], with an error that contains `why`.
-    pub fn rejects(&self, node: &str, words: &[&str], why: &str) -> Result<()> {
-        let output = self.rejected(node, words)?;
-        ensure!(output.contains(why), "{words:?} should be refused because of \"{why}\": {output}");
+    pub fn rejects(&self, node: &str, args: &[&str], why: &str) -> Result<()> {
+        let output = self.rejected(node, args)?;
+        ensure!(output.contains(why), "{args:?} should be rejected because of \"{why}\": {output}");
         Ok(())
     }
 
     /// Creates a service of the demo image on a node, and waits until it runs.
     pub fn create(&self, node: &str, name: &str, options: &[&str]) -> Result<()> {
-        let words = [&["service", "create", "--name", name], options, &["rswarm/demo"]].concat();
-        self.ok(node, &words).map(drop)
+        let args = [&["service", "create", "--name", name], options, &["rswarm/demo"]].concat();
+        self.ok(node, &args).map(drop)
     }
 
     /// The tasks of a service, newest first in each slot.
@@ -225,14 +231,20 @@ impl Cluster {
         Ok(self.tasks(node, service)?.into_iter().filter(Task::runs).collect())
     }
 
-    /// Waits until exactly `count` tasks of a service run and no other is wanted.
-    pub fn runs(&self, node: &str, service: &str, count: usize, seconds: u64) -> Result<Vec<Task>> {
+    /// Waits until exactly `count` tasks of a service run and no others are desired.
+    pub fn wait_for_replicas(
+        &self,
+        node: &str,
+        service: &str,
+        count: usize,
+        seconds: u64,
+    ) -> Result<Vec<Task>> {
         let mut found = Vec::new();
-        eventually(&format!("{service} runs {count} times"), seconds, || {
+        eventually(&format!("{service} has {count} running tasks"), seconds, || {
             let tasks = self.tasks(node, service)?;
             found = tasks.iter().filter(|task| task.runs()).cloned().collect();
             let wanted = tasks.iter().filter(|task| task.is_wanted()).count();
-            ensure!(found.len() == count && wanted == count, "{}", told(&tasks));
+            ensure!(found.len() == count && wanted == count, "{}", describe_tasks(&tasks));
             Ok(true)
         })?;
         Ok(found)
@@ -244,7 +256,7 @@ impl Cluster {
     }
 
     /// One column of `node ls` for a node, such as `Status`.
-    pub fn of_node(&self, from: &str, node: &str, column: &str) -> Result<String> {
+    pub fn node_column(&self, from: &str, node: &str, column: &str) -> Result<String> {
         let format = format!("{{{{.Hostname}}}} {{{{.{column}}}}}");
         let printed = self.ok(from, &["node", "ls", "--format", &format])?;
         let found = printed.lines().find_map(|line| line.strip_prefix(&format!("{node} ")));
@@ -264,7 +276,7 @@ impl Cluster {
     pub fn inspect(&self, node: &str, kind: &str, name: &str) -> Result<Value> {
         let printed = self.ok(node, &[kind, "inspect", name])?;
         let mut all: Vec<Value> = serde_json::from_str(&printed).context("inspect prints JSON")?;
-        ensure!(all.len() == 1, "one thing was asked for: {printed}");
+        ensure!(all.len() == 1, "expected one object: {printed}");
         Ok(all.remove(0))
     }
 
@@ -272,11 +284,11 @@ impl Cluster {
         self.lab.node(node).address()
     }
 
-    /// Waits until a port answers on each of these nodes.
-    pub fn answers(&self, nodes: &[&str], port: u16, seconds: u64) -> Result<()> {
+    /// Waits until a port responds on each of these nodes.
+    pub fn wait_for_port(&self, nodes: &[&str], port: u16, seconds: u64) -> Result<()> {
         for node in nodes {
             let address = self.address(node)?;
-            eventually(&format!("{node} answers on port {port}"), seconds, || {
+            eventually(&format!("{node} responds on port {port}"), seconds, || {
                 get(address, port, "/").map(|_| true)
             })?;
         }
@@ -287,7 +299,7 @@ impl Cluster {
 /// The daemons of a machine, and all other processes that use its state.
 pub fn daemons(cluster: &Cluster, node: &str) -> Result<Vec<i32>> {
     let state = cluster.state(node);
-    let state = state.to_str().context("a path of letters")?;
+    let state = state.to_str().context("the path is not UTF-8")?;
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")?.flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
@@ -309,7 +321,7 @@ pub fn stop_daemon(cluster: &Cluster, node: &str) -> Result<()> {
     ensure!(running.len() == 1, "{node} has one daemon, not {running:?}");
     let pid = nix::unistd::Pid::from_raw(running[0]);
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).context("cannot stop a daemon")?;
-    eventually(&format!("the daemon of {node} has ended"), 20, || Ok(!is_daemon(running[0]))).map(drop)
+    eventually(&format!("the daemon of {node} has exited"), 20, || Ok(!is_daemon(running[0]))).map(drop)
 }
 
 /// Parses the output of `--format json`: one object a line.
@@ -319,7 +331,7 @@ pub fn json_lines<T: serde::de::DeserializeOwned>(printed: &str) -> Result<Vec<T
 }
 
 /// A short description of tasks, for messages.
-pub fn told(tasks: &[Task]) -> String {
+pub fn describe_tasks(tasks: &[Task]) -> String {
     let mut text = String::new();
     for task in tasks {
         let Task { name, node, desired_state, current_state, error, .. } = task;
@@ -331,20 +343,20 @@ pub fn told(tasks: &[Task]) -> String {
 /// Waits until a condition holds, and returns how long that took. `seconds` is the timeout on an idle machine, and
 /// is scaled up to allow for a busy one. On timeout, the error includes the last failure.
 pub fn eventually(what: &str, seconds: u64, mut condition: impl FnMut() -> Result<bool>) -> Result<Duration> {
-    let began = Instant::now();
-    let bound = Duration::from_secs(seconds * TIMEOUT);
+    let started_at = Instant::now();
+    let timeout = Duration::from_secs(seconds * TIMEOUT_FACTOR);
     loop {
-        let requested = Instant::now();
+        let check_started = Instant::now();
         let why = match condition() {
-            Ok(true) => return Ok(began.elapsed()),
-            Ok(false) => anyhow!("it does not hold"),
+            Ok(true) => return Ok(started_at.elapsed()),
+            Ok(false) => anyhow!("the condition is false"),
             Err(error) => error,
         };
-        if began.elapsed() > bound {
-            return Err(why.context(format!("waited {} s in vain until {what}", bound.as_secs())));
+        if started_at.elapsed() > timeout {
+            return Err(why.context(format!("timed out after {} s waiting until {what}", timeout.as_secs())));
         }
         // Most checks run commands, which would otherwise take CPU time from the cluster.
-        thread::sleep(requested.elapsed().clamp(LOOK[0], LOOK[1]));
+        thread::sleep(check_started.elapsed().clamp(POLL_INTERVAL_RANGE[0], POLL_INTERVAL_RANGE[1]));
     }
 }
 
@@ -354,29 +366,33 @@ pub fn get(address: Ipv4Addr, port: u16, path: &str) -> Result<String> {
 }
 
 /// As [`get`], with a time limit for each step.
-pub fn get_within(address: Ipv4Addr, port: u16, path: &str, bound: Duration) -> Result<String> {
-    let place = format!("http://{address}:{port}{path}");
+pub fn get_within(address: Ipv4Addr, port: u16, path: &str, timeout: Duration) -> Result<String> {
+    let url = format!("http://{address}:{port}{path}");
     let request = || -> Result<String> {
-        let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), bound)?;
-        stream.set_read_timeout(Some(bound))?;
-        stream.set_write_timeout(Some(bound))?;
+        let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), timeout)?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
         write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
         let mut response = String::new();
         stream.take(1 << 20).read_to_string(&mut response)?;
-        let (head, body) = response.split_once("\r\n\r\n").context("no whole answer")?;
-        ensure!(head.split(' ').nth(1) == Some("200"), "it answers {}", head.lines().next().unwrap_or(""));
+        let (head, body) = response.split_once("\r\n\r\n").context("incomplete response")?;
+        ensure!(
+            head.split(' ').nth(1) == Some("200"),
+            "unexpected status: {}",
+            head.lines().next().unwrap_or("")
+        );
         Ok(body.to_string())
     };
-    request().with_context(|| format!("no answer from {place}"))
+    request().with_context(|| format!("no response from {url}"))
 }
 
-/// One line of the demonstration's report about itself.
-pub fn fact(body: &str, name: &str) -> Result<String> {
+/// A field of the demo app's response.
+pub fn demo_field(body: &str, name: &str) -> Result<String> {
     let found = body.lines().find_map(|line| line.strip_prefix(&format!("{name}: ")));
-    Ok(found.with_context(|| format!("the demo does not tell its {name}: {body}"))?.to_string())
+    Ok(found.with_context(|| format!("the demo does not report its {name}: {body}"))?.to_string())
 }
 
-/// The process of a task's container, as this machine numbers it, with its start time.
+/// The host PID and start time of a task's container.
 pub fn container(task: &str) -> Result<(i32, u64)> {
     let wanted = format!("RSWARM_TASK={task}");
     for entry in fs::read_dir("/proc").context("cannot list processes")?.flatten() {
@@ -387,40 +403,40 @@ pub fn container(task: &str) -> Result<(i32, u64)> {
         if environment.split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes()) {
             let stat = fs::read_to_string(entry.path().join("stat")).unwrap_or_default();
             let started = stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(19)?.parse().ok());
-            return Ok((pid, started.with_context(|| format!("process {pid} has ended"))?));
+            return Ok((pid, started.with_context(|| format!("process {pid} has exited"))?));
         }
     }
     bail!("no process of task {task} runs on this machine")
 }
 
 /// Runs a function in the network namespace of a process.
-pub fn inside<T: Send>(pid: i32, act: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-    Netns::open(Path::new(&format!("/proc/{pid}/ns/net")))?.run(act)?
+pub fn in_netns<T: Send>(pid: i32, action: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    Netns::open(Path::new(&format!("/proc/{pid}/ns/net")))?.run(action)?
 }
 
-/// The IPv4 addresses of a name, from a container's own DNS server. Call it [`inside`] the container.
+/// The IPv4 addresses of a name, from a container's own DNS server. Call it through [`in_netns`].
 pub fn lookup(name: &str) -> Result<Vec<Ipv4Addr>> {
     let socket = std::net::UdpSocket::bind("127.0.0.1:0")?;
     socket.set_read_timeout(Some(Duration::from_secs(2)))?;
-    socket.connect("127.0.0.11:53").context("cannot reach the container's name server")?;
-    let mut question = vec![0x5a, 0xa5, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+    socket.connect("127.0.0.11:53").context("cannot reach the container's DNS server")?;
+    let mut query = vec![0x5a, 0xa5, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {
-        question.push(label.len() as u8);
-        question.extend(label.as_bytes());
+        query.push(label.len() as u8);
+        query.extend(label.as_bytes());
     }
-    question.extend([0, 0, 1, 0, 1]);
-    socket.send(&question)?;
+    query.extend([0, 0, 1, 0, 1]);
+    socket.send(&query)?;
     let mut response = [0; 1500];
-    let length = socket.recv(&mut response).with_context(|| format!("no answer for {name}"))?;
+    let length = socket.recv(&mut response).with_context(|| format!("no response for {name}"))?;
     let response = &response[..length];
-    ensure!(length >= question.len() && response[..2] == question[..2], "an answer to something else");
-    ensure!(response[3] & 15 == 0, "{name} is answered by error code {}", response[3] & 15);
+    ensure!(length >= query.len() && response[..2] == query[..2], "mismatched DNS response");
+    ensure!(response[3] & 15 == 0, "the lookup of {name} failed with RCODE {}", response[3] & 15);
     // An address follows type A, class IN, any time to live, and the length 4.
-    let records = &response[question.len()..];
+    let records = &response[query.len()..];
     let mut addresses: Vec<Ipv4Addr> = Vec::new();
     let mut at = 0;
     while let Some(record) = records.get(at..at + 12) {
-        ensure!(record[0] >= 0xc0, "a name that is not a reference: {record:?}");
+        ensure!(record[0] >= 0xc0, "the name is not a compression pointer: {record:?}");
         let size = usize::from(u16::from_be_bytes([record[10], record[11]]));
         if record[2..6] == [0, 1, 0, 1]
             && let Some(&[a, b, c, d]) = records.get(at + 12..at + 12 + size)

@@ -11,85 +11,88 @@ use std::{
 };
 
 use crate::cluster::{
-    self, Cluster, Task, bare_machines, container, daemons, eventually, fact, get, get_within, inside,
-    lookup, scenario, stop_daemon, told,
+    self, Cluster, Task, bare_machines, container, daemons, demo_field, describe_tasks, eventually, get,
+    get_within, in_netns, lookup, scenario, stop_daemon,
 };
 use anyhow::{Context, Result, ensure};
 
 #[test]
-fn a_service_answers_on_every_node_and_by_name_inside() {
+fn a_service_is_reachable_on_every_node_and_by_name_from_containers() {
     scenario("demo", 3, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "3", "--publish", "8080:80"])?;
-        let tasks = cluster.runs("n1", "web", 3, 20)?;
+        let tasks = cluster.wait_for_replicas("n1", "web", 3, 20)?;
         let nodes: BTreeSet<&str> = tasks.iter().map(|task| task.node.as_str()).collect();
-        ensure!(nodes.len() == 3, "three tasks belong on three nodes: {}", told(&tasks));
-        cluster.answers(&["n1", "n2", "n3"], 8080, 10)?;
+        ensure!(nodes.len() == 3, "three tasks belong on three nodes: {}", describe_tasks(&tasks));
+        cluster.wait_for_port(&["n1", "n2", "n3"], 8080, 10)?;
 
         // Every node reaches every task.
         for node in ["n1", "n2", "n3"] {
             let address = cluster.address(node)?;
             let mut seen = BTreeSet::new();
-            eventually(&format!("all tasks answer through {node}"), 20, || {
-                seen.insert(fact(&get(address, 8080, "/")?, "task")?);
+            eventually(&format!("all tasks respond through {node}"), 20, || {
+                seen.insert(demo_field(&get(address, 8080, "/")?, "task")?);
                 Ok(seen.len() == 3)
             })?;
         }
 
-        // A node without a task answers as well.
+        // A node without a task responds as well.
         cluster.create("n1", "solo", &["--publish", "8081:80", "--constraint", "node.hostname==n3"])?;
-        cluster.answers(&["n1", "n2", "n3"], 8081, 10)?;
-        let solo = cluster.runs("n1", "solo", 1, 10)?.remove(0);
-        ensure!(solo.node == "n3", "{}", told(&[solo]));
+        cluster.wait_for_port(&["n1", "n2", "n3"], 8081, 10)?;
+        let solo = cluster.wait_for_replicas("n1", "solo", 1, 10)?.remove(0);
+        ensure!(solo.node == "n3", "{}", describe_tasks(&[solo]));
 
-        // Inside a container, names resolve to the virtual address and to the tasks.
+        // Inside a container, names resolve to the virtual IP and to the tasks.
         let service = cluster.inspect("n1", "service", "web")?;
         let vip = service["Endpoint"]["VirtualIPs"][0]["Addr"].as_str().context("web has a virtual IP")?;
         let vip: Ipv4Addr = vip.split('/').next().unwrap_or(vip).parse().context("an address")?;
         let (pid, _) = container(&solo.id)?;
         let mut own = BTreeSet::new();
-        eventually("each task has told its address", 20, || {
+        eventually("each task has reported its address", 20, || {
             let body = get(cluster.address("n1")?, 8080, "/")?;
-            own.insert(fact(&body, "address")?.parse::<Ipv4Addr>()?);
+            own.insert(demo_field(&body, "address")?.parse::<Ipv4Addr>()?);
             Ok(own.len() == 3)
         })?;
         eventually("web is the virtual IP", 10, || {
-            let found = inside(pid, || lookup("web"))?;
+            let found = in_netns(pid, || lookup("web"))?;
             ensure!(found == [vip], "web is {found:?}, not {vip}");
             Ok(true)
         })?;
         eventually("tasks.web is all tasks", 10, || {
-            let found = inside(pid, || lookup("tasks.web"))?;
+            let found = in_netns(pid, || lookup("tasks.web"))?;
             ensure!(found.iter().copied().eq(own.iter().copied()), "tasks.web is {found:?}, not {own:?}");
             Ok(true)
         })?;
         let mut seen = BTreeSet::new();
         eventually("the virtual IP leads to all tasks", 20, || {
-            seen.insert(fact(&inside(pid, || get(vip, 80, "/"))?, "task")?);
+            seen.insert(demo_field(&in_netns(pid, || get(vip, 80, "/"))?, "task")?);
             Ok(seen.len() == 3)
         })?;
         for address in &own {
-            inside(pid, || get(*address, 80, "/healthz"))?;
+            in_netns(pid, || get(*address, 80, "/healthz"))?;
         }
-        ensure!(inside(pid, || lookup("nobody")).is_err(), "a name nobody has is not answered");
+        ensure!(in_netns(pid, || lookup("nobody")).is_err(), "an unknown name must not resolve");
         Ok(())
     });
 }
 
 #[test]
-fn a_killed_daemon_finds_its_containers_again() {
+fn a_restarted_daemon_adopts_its_containers() {
     scenario("adopt", 2, 1, |cluster| {
         let web = ["--replicas", "4", "--publish", "8080:80", "--restart-delay", "0s"];
         cluster.create("n1", "web", &web)?;
-        let before = cluster.runs("n1", "web", 4, 20)?;
+        let before = cluster.wait_for_replicas("n1", "web", 4, 20)?;
         let processes = processes_of(&before)?;
-        cluster.answers(&["n1", "n2"], 8080, 10)?;
-        let addresses = told_addresses(cluster, 4)?;
-        let huge = |pid: i32| {
+        cluster.wait_for_port(&["n1", "n2"], 8080, 10)?;
+        let addresses = reported_addresses(cluster, 4)?;
+        let thp_enabled = |pid: i32| {
             anyhow::Ok(std::fs::read_to_string(format!("/proc/{pid}/status"))?.contains("THP_enabled:\t1"))
         };
-        let frugal = |pid: i32| huge(pid).is_ok_and(|huge| !huge);
-        ensure!(daemons(cluster, "n2")?.into_iter().any(frugal), "a daemon holds no more than it uses");
-        ensure!(huge(container(&before[0].id)?.0)?, "and a container may do as it likes");
+        let has_thp_disabled = |pid: i32| thp_enabled(pid).is_ok_and(|thp_enabled| !thp_enabled);
+        ensure!(
+            daemons(cluster, "n2")?.into_iter().any(has_thp_disabled),
+            "the daemon must disable huge pages"
+        );
+        ensure!(thp_enabled(container(&before[0].id)?.0)?, "containers must keep huge pages enabled");
 
         // The daemon of a worker, of a manager, and both.
         for nodes in [&["n2"][..], &["n1"], &["n1", "n2"]] {
@@ -106,38 +109,42 @@ fn a_killed_daemon_finds_its_containers_again() {
             for node in nodes {
                 cluster.lab.daemon_start(node)?;
             }
-            let took = eventually(&format!("the daemons of {nodes:?} have all back"), 20, || {
-                let ready = |node: &str| anyhow::Ok(cluster.of_node("n1", node, "Status")? == "Ready");
+            let took = eventually(&format!("the daemons of {nodes:?} have adopted their tasks"), 20, || {
+                let ready = |node: &str| anyhow::Ok(cluster.node_column("n1", node, "Status")? == "Ready");
                 Ok(ready("n1")? && ready("n2")? && cluster.running("n1", "web")?.len() == 4)
             })?;
-            println!("daemon of {nodes:?} killed: all known again {took:.1?} after its start");
-            cluster.answers(&["n1", "n2"], 8080, 10)?;
-            let after = cluster.runs("n1", "web", 4, 10)?;
-            ensure!(ids(&after) == ids(&before), "tasks are the same: {}", told(&after));
+            println!("daemon of {nodes:?} killed: all tasks adopted {took:.1?} after its start");
+            cluster.wait_for_port(&["n1", "n2"], 8080, 10)?;
+            let after = cluster.wait_for_replicas("n1", "web", 4, 10)?;
+            ensure!(ids(&after) == ids(&before), "tasks are the same: {}", describe_tasks(&after));
             ensure!(cluster.tasks("n1", "web")?.len() == 4, "none was replaced");
             ensure!(processes_of(&after)? == processes, "processes are the same");
-            ensure!(told_addresses(cluster, 4)? == addresses, "addresses are the same");
+            ensure!(reported_addresses(cluster, 4)? == addresses, "addresses are the same");
         }
 
-        // An adopted container is supervised: it can be stopped, and its end is noticed.
+        // An adopted container is supervised: it can be stopped, and its exit is detected.
         let victim = &before[0];
         let (pid, _) = container(&victim.id)?;
         kill(pid)?;
-        eventually("a container that ended is replaced", 20, || {
+        eventually("a container that exited is replaced", 20, || {
             let now = cluster.running("n1", "web")?;
-            ensure!(now.len() == 4 && now.iter().all(|task| task.id != victim.id), "{}", told(&now));
+            ensure!(
+                now.len() == 4 && now.iter().all(|task| task.id != victim.id),
+                "{}",
+                describe_tasks(&now)
+            );
             Ok(true)
         })?;
         cluster.ok("n1", &["service", "rm", "web"])?;
         for task in &before {
-            ensure!(container(&task.id).is_err(), "{} has ended with its service", task.name);
+            ensure!(container(&task.id).is_err(), "{} has exited with its service", task.name);
         }
         Ok(())
     });
 }
 
 #[test]
-fn a_leader_dies_and_writes_go_on() {
+fn writes_continue_after_the_leader_dies() {
     scenario("leader", 3, 3, |cluster| {
         let (mut acknowledged, mut attempts) = (Vec::new(), 0);
         let mut write = |on: &str| -> Result<bool> {
@@ -148,22 +155,27 @@ fn a_leader_dies_and_writes_go_on() {
             Ok(true)
         };
         for node in ["n1", "n2", "n3"] {
-            write(node).context("any manager takes a write")?;
+            write(node).context("any manager accepts a write")?;
         }
-        // D23: a refusal is the same, whether the asked manager leads or not.
+        // D23: the leader and the followers return the same error.
         let again = ["service", "create", "--detach", "--name", "kept-1", "--replicas", "0", "rswarm/demo"];
-        for message in [&again[..], &["service", "inspect", "nothing"], &["service", "scale", "kept-1=-1"]] {
-            let output = ["n1", "n2", "n3"].map(|node| cluster.rswarm(node, message));
-            let [first, second, third] = output.map(|ran| ran.map(|ran| (ran.code, ran.stderr)));
+        for args in [&again[..], &["service", "inspect", "nothing"], &["service", "scale", "kept-1=-1"]] {
+            let output = ["n1", "n2", "n3"].map(|node| cluster.rswarm(node, args));
+            let [first, second, third] =
+                output.map(|result| result.map(|result| (result.code, result.stderr)));
             let (first, second, third) = (first?, second?, third?);
-            ensure!(first.0 != 0 && !first.1.is_empty(), "{message:?} is refused: {first:?}");
-            ensure!(first == second && second == third, "one refusal: {first:?}, {second:?}, {third:?}");
+            ensure!(first.0 != 0 && !first.1.is_empty(), "{args:?} is rejected: {first:?}");
+            ensure!(
+                first == second && second == third,
+                "the errors differ: {first:?}, {second:?}, {third:?}"
+            );
         }
         for round in 0..4 {
             let leader = cluster.leader("n1")?;
-            let other = ["n1", "n2", "n3"].into_iter().find(|node| *node != leader).context("another")?;
+            let other =
+                ["n1", "n2", "n3"].into_iter().find(|node| *node != leader).context("no other manager")?;
             let power_off = round % 2 == 1;
-            let began = Instant::now();
+            let started_at = Instant::now();
             if power_off {
                 cluster.lab.kill(&leader)?
             } else {
@@ -171,8 +183,8 @@ fn a_leader_dies_and_writes_go_on() {
             }
             eventually("a write succeeds", 5, || write(other))?;
             let what = if power_off { "powered off" } else { "killed" };
-            println!("leader {leader} {what}: a write succeeded after {:.2?}", began.elapsed());
-            ensure!(cluster.leader(other)? != leader, "another leads");
+            println!("leader {leader} {what}: a write succeeded after {:.2?}", started_at.elapsed());
+            ensure!(cluster.leader(other)? != leader, "another manager leads");
 
             if power_off {
                 cluster.lab.start(&leader)?
@@ -180,9 +192,9 @@ fn a_leader_dies_and_writes_go_on() {
                 cluster.lab.daemon_start(&leader)?
             }
             eventually(&format!("{leader} follows"), 20, || {
-                Ok(cluster.of_node(other, &leader, "ManagerStatus")? == "Reachable"
-                    && cluster.of_node(other, &leader, "Status")? == "Ready"
-                    && cluster.of_node(&leader, &leader, "ManagerStatus")? == "Reachable")
+                Ok(cluster.node_column(other, &leader, "ManagerStatus")? == "Reachable"
+                    && cluster.node_column(other, &leader, "Status")? == "Ready"
+                    && cluster.node_column(&leader, &leader, "ManagerStatus")? == "Reachable")
             })?;
         }
         for node in ["n1", "n2", "n3"] {
@@ -198,50 +210,54 @@ fn a_leader_dies_and_writes_go_on() {
 fn a_worker_loses_power_and_its_tasks_run_elsewhere() {
     scenario("worker", 4, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "8", "--publish", "8080:80"])?;
-        let before = cluster.runs("n1", "web", 8, 20)?;
+        let before = cluster.wait_for_replicas("n1", "web", 8, 20)?;
         let lost: Vec<_> = before.iter().filter(|task| task.node == "n4").collect();
-        ensure!(lost.len() == 2, "eight tasks on four nodes: {}", told(&before));
-        cluster.answers(&["n1", "n2", "n3", "n4"], 8080, 10)?;
+        ensure!(lost.len() == 2, "eight tasks on four nodes: {}", describe_tasks(&before));
+        cluster.wait_for_port(&["n1", "n2", "n3", "n4"], 8080, 10)?;
 
         let (stop, addresses) = (&AtomicBool::new(false), [cluster.address("n1")?, cluster.address("n2")?]);
         let (took, requests) = thread::scope(|scope| -> Result<_> {
             let clients: Vec<_> =
-                addresses.map(|to| scope.spawn(move || ask_on(to, stop))).into_iter().collect();
-            let began = Instant::now();
+                addresses.map(|to| scope.spawn(move || send_requests(to, stop))).into_iter().collect();
+            let started_at = Instant::now();
             let replaced = cluster.lab.kill("n4").and_then(|()| {
                 eventually("all eight run on the other nodes", 8, || {
                     let now = cluster.running("n1", "web")?;
-                    ensure!(now.len() == 8 && now.iter().all(|task| task.node != "n4"), "{}", told(&now));
+                    ensure!(
+                        now.len() == 8 && now.iter().all(|task| task.node != "n4"),
+                        "{}",
+                        describe_tasks(&now)
+                    );
                     Ok(true)
                 })
             });
-            let took = began.elapsed();
+            let took = started_at.elapsed();
             stop.store(true, Ordering::Relaxed);
-            let requests: Vec<Requests> =
+            let requests: Vec<RequestStats> =
                 clients.into_iter().map(|client| client.join().expect("a client does not panic")).collect();
             replaced?;
             Ok((took, requests))
         })?;
         println!("worker powered off: its tasks ran elsewhere after {took:.2?}; meanwhile {requests:?}");
         for client in &requests {
-            ensure!(client.answered > 20, "clients are served meanwhile: {requests:?}");
-            ensure!(client.gap < Duration::from_secs(3), "never cut off for long: {requests:?}");
+            ensure!(client.succeeded > 20, "clients are served meanwhile: {requests:?}");
+            ensure!(client.longest_gap < Duration::from_secs(3), "never cut off for long: {requests:?}");
         }
         // New requests only reach tasks that run.
         for _ in 0..50 {
             get(addresses[0], 8080, "/")?;
         }
-        eventually("n4 is called down", 10, || Ok(cluster.of_node("n1", "n4", "Status")? == "Down"))?;
+        eventually("n4 is marked down", 10, || Ok(cluster.node_column("n1", "n4", "Status")? == "Down"))?;
         // The tasks on other nodes were not touched.
-        let after = cluster.runs("n1", "web", 8, 10)?;
+        let after = cluster.wait_for_replicas("n1", "web", 8, 10)?;
         for task in before.iter().filter(|task| task.node != "n4") {
-            ensure!(after.iter().any(|now| now.id == task.id), "{} was let alone", task.name);
+            ensure!(after.iter().any(|now| now.id == task.id), "{} was left running", task.name);
         }
 
         cluster.lab.start("n4")?;
-        eventually("n4 is back", 20, || Ok(cluster.of_node("n1", "n4", "Status")? == "Ready"))?;
-        cluster.answers(&["n4"], 8080, 20)?;
-        cluster.runs("n1", "web", 8, 10).map(drop)
+        eventually("n4 is back", 20, || Ok(cluster.node_column("n1", "n4", "Status")? == "Ready"))?;
+        cluster.wait_for_port(&["n4"], 8080, 20)?;
+        cluster.wait_for_replicas("n1", "web", 8, 10).map(drop)
     });
 }
 
@@ -256,16 +272,19 @@ fn all_machines_lose_power_and_the_cluster_comes_back() {
         for node in ["n1", "n2", "n3"] {
             cluster.lab.kill(node)?;
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         for node in ["n1", "n2", "n3"] {
             cluster.lab.start(node)?;
         }
-        cluster.runs("n2", "web", 3, 30)?;
-        cluster.answers(&["n1", "n2", "n3"], 8080, 20)?;
-        println!("all machines powered off: the service answers {:.1?} after their start", began.elapsed());
+        cluster.wait_for_replicas("n2", "web", 3, 30)?;
+        cluster.wait_for_port(&["n1", "n2", "n3"], 8080, 20)?;
+        println!(
+            "all machines powered off: the service responds {:.1?} after their start",
+            started_at.elapsed()
+        );
         for node in ["n1", "n2", "n3"] {
             ensure!(cluster.services(node)? == ["idle", "web"], "{node} knows both services");
-            ensure!(cluster.of_node("n1", node, "Status")? == "Ready", "{node} is ready");
+            ensure!(cluster.node_column("n1", node, "Status")? == "Ready", "{node} is ready");
         }
         let after = cluster.inspect("n3", "service", "web")?;
         for part in ["ID", "Spec", "Endpoint"] {
@@ -276,10 +295,10 @@ fn all_machines_lose_power_and_the_cluster_comes_back() {
 }
 
 #[test]
-fn a_minority_refuses_writes_and_heals() {
+fn a_minority_rejects_writes_until_the_partition_heals() {
     scenario("minority", 3, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "3", "--publish", "8080:80"])?;
-        let before = cluster.runs("n1", "web", 3, 20)?;
+        let before = cluster.wait_for_replicas("n1", "web", 3, 20)?;
         let processes = processes_of(&before)?;
         let leader = cluster.leader("n1")?;
         let others: Vec<&str> = ["n1", "n2", "n3"].into_iter().filter(|node| *node != leader).collect();
@@ -287,67 +306,67 @@ fn a_minority_refuses_writes_and_heals() {
         // The old leader is cut off.
         cluster.lab.partition(&[vec![leader.clone()]])?;
         let write = |on: &str, name: &str| {
-            let words = ["service", "create", "--detach", "--name", name, "--replicas", "0", "rswarm/demo"];
-            cluster.rswarm(on, &words)
+            let args = ["service", "create", "--detach", "--name", name, "--replicas", "0", "rswarm/demo"];
+            cluster.rswarm(on, &args)
         };
-        let began = Instant::now();
+        let started_at = Instant::now();
         let rejected = write(&leader, "lost")?;
-        println!("a leader cut off: refused after {:.2?}: {}", began.elapsed(), rejected.stderr.trim());
-        ensure!(rejected.code != 0, "a minority takes no write: {}", rejected.stdout);
-        ensure!(rejected.stderr.contains("manager"), "it says what is missing: {}", rejected.stderr);
-        ensure!(began.elapsed() < Duration::from_secs(20), "it says so in time");
-        eventually("the majority takes a write", 10, || Ok(write(others[0], "kept")?.code == 0))?;
-        eventually("the minority's status says what is lost", 10, || {
+        println!("a leader cut off: rejected after {:.2?}: {}", started_at.elapsed(), rejected.stderr.trim());
+        ensure!(rejected.code != 0, "a minority accepts no write: {}", rejected.stdout);
+        ensure!(rejected.stderr.contains("manager"), "the error must mention managers: {}", rejected.stderr);
+        ensure!(started_at.elapsed() < Duration::from_secs(20), "the rejection took too long");
+        eventually("the majority accepts a write", 10, || Ok(write(others[0], "kept")?.code == 0))?;
+        eventually("the minority reports the loss of quorum", 10, || {
             Ok(cluster.ok(&leader, &["status"])?.contains("LOST"))
         })?;
 
         cluster.lab.heal()?;
-        let took = eventually("all three know the same again", 20, || {
+        let took = eventually("all three managers agree again", 20, || {
             for node in ["n1", "n2", "n3"] {
-                let known = cluster.services(node)?;
-                ensure!(known == ["kept", "web"], "{node} knows {known:?}");
-                ensure!(cluster.of_node(others[0], node, "Status")? == "Ready", "{node} is ready");
+                let services = cluster.services(node)?;
+                ensure!(services == ["kept", "web"], "{node} knows {services:?}");
+                ensure!(cluster.node_column(others[0], node, "Status")? == "Ready", "{node} is ready");
             }
             Ok(true)
         })?;
         println!("healed: one cluster again after {took:.2?}");
-        ensure!(write(&leader, "again")?.code == 0, "the manager that was cut off takes writes again");
-        cluster.runs("n1", "web", 3, 20)?;
-        cluster.answers(&others, 8080, 10)?;
+        ensure!(write(&leader, "again")?.code == 0, "the manager that was cut off accepts writes again");
+        cluster.wait_for_replicas("n1", "web", 3, 20)?;
+        cluster.wait_for_port(&others, 8080, 10)?;
 
-        // Two of three managers are off: the last one refuses writes and names the cure, until they are back.
+        // With two of three managers off, the last one rejects writes and suggests a fix until they return.
         for node in &others {
             cluster.lab.kill(node)?;
         }
-        eventually("the last manager refuses", 20, || {
+        eventually("the last manager rejects writes", 20, || {
             let rejected = write(&leader, "never")?;
-            ensure!(rejected.code != 0, "one of three takes no write");
-            println!("one of three managers: refused: {}", rejected.stderr.trim());
+            ensure!(rejected.code != 0, "one of three accepts no write");
+            println!("one of three managers: rejected: {}", rejected.stderr.trim());
             ensure!(rejected.stderr.contains("more than half of"), "{}", rejected.stderr);
             Ok(true)
         })?;
         let own = before.iter().position(|task| task.node == leader).context("one runs there")?;
         if let Ok(found) = container(&before[own].id) {
-            ensure!(processes.contains(&found), "containers are let alone meanwhile");
+            ensure!(processes.contains(&found), "containers are left running meanwhile");
         }
         for node in &others {
             cluster.lab.start(node)?;
         }
         eventually("writes succeed again", 20, || Ok(write(&leader, "back")?.code == 0))?;
-        let mut known = Vec::new();
+        let mut services = Vec::new();
         eventually("reads succeed again", 10, || {
-            known = cluster.services(&leader)?;
+            services = cluster.services(&leader)?;
             Ok(true)
         })?;
-        ensure!(!known.contains(&"lost".to_string()), "what was refused did not happen");
+        ensure!(!services.contains(&"lost".to_string()), "a rejected write was applied");
         Ok(())
     });
 }
 
 #[test]
-fn nodes_change_their_part() {
+fn nodes_are_listed_labeled_drained_and_removed() {
     scenario("nodes", 4, 1, |cluster| {
-        // C01: any manager lists all nodes; filters choose.
+        // C01: any manager lists all nodes, and filters select among them.
         let list =
             |filter: &str| cluster.ok("n1", &["node", "ls", "--filter", filter, "--format", "{{.Hostname}}"]);
         ensure!(cluster.ok("n1", &["node", "ls", "-q"])?.lines().count() == 4);
@@ -360,42 +379,46 @@ fn nodes_change_their_part() {
         cluster.ok("n1", &["node", "update", "--label-add", "disk=ssd", "n2"])?;
         ensure!(list("node.label=disk=ssd")? == "n2\n");
         cluster.create("n1", "fast", &["--replicas", "2", "--constraint", "node.labels.disk==ssd"])?;
-        let fast = cluster.runs("n1", "fast", 2, 10)?;
-        ensure!(fast.iter().all(|task| task.node == "n2"), "{}", told(&fast));
+        let fast = cluster.wait_for_replicas("n1", "fast", 2, 10)?;
+        ensure!(fast.iter().all(|task| task.node == "n2"), "{}", describe_tasks(&fast));
         cluster.ok("n1", &["service", "rm", "fast"])?;
         cluster.ok("n1", &["node", "update", "--label-rm", "disk", "n2"])?;
         ensure!(list("node.label=disk=ssd")?.is_empty());
 
         // C02: a paused node gets no new tasks, a drained one loses all, and an active one gets none back.
         cluster.create("n1", "web", &["--replicas", "4"])?;
-        let before = cluster.runs("n1", "web", 4, 10)?;
-        ensure!(before.iter().any(|task| task.node == "n3"), "{}", told(&before));
+        let before = cluster.wait_for_replicas("n1", "web", 4, 10)?;
+        ensure!(before.iter().any(|task| task.node == "n3"), "{}", describe_tasks(&before));
         cluster.ok("n1", &["node", "update", "--availability", "pause", "n3"])?;
         cluster.ok("n1", &["service", "scale", "web=8"])?;
-        let paused = cluster.runs("n1", "web", 8, 10)?;
+        let paused = cluster.wait_for_replicas("n1", "web", 8, 10)?;
         let kept: Vec<_> = paused.iter().filter(|task| task.node == "n3").collect();
         ensure!(
             kept.iter().all(|task| before.contains_id(&task.id)) && !kept.is_empty(),
             "{}",
-            told(&paused)
+            describe_tasks(&paused)
         );
         cluster.ok("n1", &["node", "update", "--availability", "drain", "n3"])?;
         eventually("n3 is empty", 20, || {
             let now = cluster.running("n1", "web")?;
-            ensure!(now.len() == 8 && now.iter().all(|task| task.node != "n3"), "{}", told(&now));
+            ensure!(now.len() == 8 && now.iter().all(|task| task.node != "n3"), "{}", describe_tasks(&now));
             Ok(true)
         })?;
-        let drained = cluster.runs("n1", "web", 8, 10)?;
+        let drained = cluster.wait_for_replicas("n1", "web", 8, 10)?;
         cluster.ok("n1", &["node", "update", "--availability", "active", "n3"])?;
         cluster.ok("n1", &["service", "scale", "web=10"])?;
-        let active = cluster.runs("n1", "web", 10, 10)?;
-        ensure!(drained.iter().all(|task| active.contains_id(&task.id)), "nothing moved: {}", told(&active));
-        ensure!(active.iter().any(|task| task.node == "n3"), "n3 is used again: {}", told(&active));
+        let active = cluster.wait_for_replicas("n1", "web", 10, 10)?;
+        ensure!(
+            drained.iter().all(|task| active.contains_id(&task.id)),
+            "nothing moved: {}",
+            describe_tasks(&active)
+        );
+        ensure!(active.iter().any(|task| task.node == "n3"), "n3 is used again: {}", describe_tasks(&active));
 
         // C05: the tasks of a node.
         let of_node = cluster.ok("n1", &["node", "ps", "n3", "--format", "{{.Name}} {{.Node}}"])?;
         ensure!(of_node.lines().all(|line| line.starts_with("web.") && line.ends_with(" n3")), "{of_node}");
-        ensure!(!cluster.ok("n1", &["node", "ps", "-q"])?.is_empty(), "without a name, its own");
+        ensure!(!cluster.ok("n1", &["node", "ps", "-q"])?.is_empty(), "`node ps` defaults to the local node");
 
         // The usage is measured by each node when a client asks.
         let list = cluster.ok("n1", &["node", "ls", "--usage", "--format", "json"])?;
@@ -422,31 +445,31 @@ fn nodes_change_their_part() {
         cluster.rejects("n1", &["node", "rm", "n4"], "n4")?;
         cluster.rejects("n1", &["node", "rm", "--force", "n1"], "manager")?;
         cluster.lab.kill("n4")?;
-        let took = eventually("n4 is down", 10, || Ok(cluster.of_node("n1", "n4", "Status")? == "Down"))?;
-        println!("a powered-off node is called down after {took:.2?}");
+        let took = eventually("n4 is down", 10, || Ok(cluster.node_column("n1", "n4", "Status")? == "Down"))?;
+        println!("a powered-off node is marked down after {took:.2?}");
         cluster.ok("n1", &["node", "rm", "n4"])?;
-        ensure!(cluster.of_node("n1", "n4", "Status").is_err(), "n4 is forgotten");
+        ensure!(cluster.node_column("n1", "n4", "Status").is_err(), "n4 is still listed");
         cluster.lab.start("n4")?;
         eventually("n4 says that it was removed", 20, || {
             let status = cluster.rswarm("n4", &["status"])?;
             Ok((status.stdout + &status.stderr).contains("removed"))
         })?;
-        ensure!(cluster.of_node("n1", "n4", "Status").is_err(), "n4 does not come back");
-        cluster.runs("n1", "web", 10, 20)?;
+        ensure!(cluster.node_column("n1", "n4", "Status").is_err(), "n4 does not come back");
+        cluster.wait_for_replicas("n1", "web", 10, 20)?;
 
         // A05: a worker leaves, and its containers end; a manager does not leave without force.
         let gone = cluster.running("n1", "web")?.into_iter().find(|task| task.node == "n2");
         let gone = gone.context("something runs on n2")?;
         cluster.ok("n2", &["leave"])?;
         ensure!(cluster.ok("n2", &["status"])?.contains("not part of a cluster"));
-        eventually("its containers end", 15, || Ok(container(&gone.id).is_err()))?;
+        eventually("n2's containers stop", 15, || Ok(container(&gone.id).is_err()))?;
         cluster.rejects("n1", &["leave"], "--force")?;
-        cluster.runs("n1", "web", 10, 20).map(drop)
+        cluster.wait_for_replicas("n1", "web", 10, 20).map(drop)
     });
 }
 
 #[test]
-fn managers_come_and_go() {
+fn managers_are_promoted_and_demoted() {
     scenario("roles", 3, 1, |cluster| {
         // A10: promote, let each manager write, demote.
         let rejected = cluster.rejected("n1", &["node", "demote", "n1"])?;
@@ -455,15 +478,18 @@ fn managers_come_and_go() {
             let output = cluster.rswarm("n1", &["node", "promote", node])?;
             ensure!(output.code == 0 && output.stderr.is_empty(), "{}", output.stderr);
             let status = cluster.ok("n1", &["status"])?;
-            ensure!(status.contains(&format!("{managers} of {managers} managers")), "it votes: {status}");
+            ensure!(
+                status.contains(&format!("{managers} of {managers} managers")),
+                "the new manager must be a voter: {status}"
+            );
             let took = eventually(&format!("{node} is a manager"), 20, || {
-                Ok(cluster.of_node(node, node, "ManagerStatus")? == "Reachable")
+                Ok(cluster.node_column(node, node, "ManagerStatus")? == "Reachable")
             })?;
             println!("{node} promoted: a manager after {took:.2?}");
         }
         // A12: any manager accepts a write.
         for node in ["n1", "n2", "n3"] {
-            eventually("any manager takes a write", 10, || {
+            eventually("any manager accepts a write", 10, || {
                 cluster.write(node, &format!("by-{node}")).map(|()| true)
             })?;
         }
@@ -473,17 +499,19 @@ fn managers_come_and_go() {
         let leader = cluster.leader("n1")?;
         let other = if leader == "n1" { "n2" } else { "n1" };
         cluster.ok(other, &["node", "demote", &leader])?;
-        eventually("another leads, and the old leader is a worker", 20, || {
+        eventually("another manager leads, and the old leader is a worker", 20, || {
             Ok(cluster.leader(other)? != leader
-                && cluster.of_node(other, &leader, "ManagerStatus")?.is_empty())
+                && cluster.node_column(other, &leader, "ManagerStatus")?.is_empty())
         })?;
-        eventually("it answers as a worker", 20, || {
+        eventually("the old leader responds as a worker", 20, || {
             let rejected = cluster.rswarm(&leader, &["service", "ls"])?;
             Ok(rejected.code != 0 && rejected.stderr.contains("worker"))
         })?;
-        eventually("writes go on", 10, || cluster.write(other, "after").map(|()| true))?;
+        eventually("writes continue", 10, || cluster.write(other, "after").map(|()| true))?;
         ensure!(cluster.services(other)?.len() == 4, "nothing is lost");
-        eventually("it is a ready worker", 20, || Ok(cluster.of_node(other, &leader, "Status")? == "Ready"))?;
+        eventually("the old leader is a ready worker", 20, || {
+            Ok(cluster.node_column(other, &leader, "Status")? == "Ready")
+        })?;
 
         // Of the two remaining managers, the leader is demoted and promoted again, twice.
         let left: Vec<&str> = ["n1", "n2", "n3"].into_iter().filter(|node| *node != leader).collect();
@@ -496,7 +524,7 @@ fn managers_come_and_go() {
                 Ok(listed && cluster.leader(rest)? == rest)
             })?;
             let name = format!("alone-{round}");
-            eventually("writes go on", 10, || cluster.write(rest, &name).map(|()| true))?;
+            eventually("writes continue", 10, || cluster.write(rest, &name).map(|()| true))?;
             cluster.ok(rest, &["node", "promote", &leader])?;
             eventually("there are two managers again", 20, || {
                 Ok(cluster.ok(rest, &["status"])?.contains("2 of 2"))
@@ -506,20 +534,20 @@ fn managers_come_and_go() {
         // A11: a manager that is demoted while it is down comes back as a worker.
         cluster.ok(left[0], &["node", "promote", &leader])?;
         eventually("there are three managers", 20, || {
-            Ok(cluster.of_node(left[0], &leader, "ManagerStatus")? == "Reachable"
+            Ok(cluster.node_column(left[0], &leader, "ManagerStatus")? == "Reachable"
                 && cluster.ok(left[0], &["status"])?.contains("3 of 3"))
         })?;
         let absent = left.iter().find(|node| cluster.leader(left[0]).is_ok_and(|leads| leads != **node));
         let absent = *absent.context("one of them does not lead")?;
         let rest = left.iter().find(|node| **node != absent).context("another is left")?;
         cluster.lab.kill(absent)?;
-        eventually("it is down", 10, || Ok(cluster.of_node(rest, absent, "Status")? == "Down"))?;
+        eventually("the manager is down", 10, || Ok(cluster.node_column(rest, absent, "Status")? == "Down"))?;
         cluster.ok(rest, &["node", "demote", absent])?;
         cluster.lab.start(absent)?;
-        eventually("it is back as a worker", 20, || {
+        eventually("the manager returns as a worker", 20, || {
             let rejected = cluster.rswarm(absent, &["service", "ls"])?;
-            Ok(cluster.of_node(rest, absent, "Status")? == "Ready"
-                && cluster.of_node(rest, absent, "ManagerStatus")?.is_empty()
+            Ok(cluster.node_column(rest, absent, "Status")? == "Ready"
+                && cluster.node_column(rest, absent, "ManagerStatus")?.is_empty()
                 && rejected.code != 0
                 && rejected.stderr.contains("worker"))
         })?;
@@ -529,17 +557,17 @@ fn managers_come_and_go() {
 }
 
 #[test]
-fn services_are_made_changed_and_removed() {
+fn services_are_created_scaled_and_removed() {
     scenario("services", 2, 1, |cluster| {
-        let n1 = |words: &[&str]| cluster.ok("n1", words);
-        let rejected = |words: &[&str], why: &str| cluster.rejects("n1", words, why);
+        let n1 = |args: &[&str]| cluster.ok("n1", args);
+        let rejected = |args: &[&str], why: &str| cluster.rejects("n1", args, why);
         // D01: without services, the list is empty.
         ensure!(n1(&["service", "ls", "-q"])?.is_empty());
 
         // D09, D13, D14: `inspect` shows the requested options.
         let file = cluster.lab.directory().join("variables");
         std::fs::write(&file, "# none\nFROM_FILE=1\nBOTH=file\n")?;
-        let file = file.to_str().context("a path of letters")?;
+        let file = file.to_str().context("the path is not UTF-8")?;
         let options =
             ["--replicas", "2", "--publish", "8080:80", "--label", "tier=front", "--env-file", file];
         let more = ["--env", "BOTH=flag", "--mount", "type=tmpfs,target=/scratch,tmpfs-size=1m"];
@@ -547,7 +575,7 @@ fn services_are_made_changed_and_removed() {
         cluster.create("n1", "web", &[&options[..], &more, &limits].concat())?;
         let spec = &cluster.inspect("n1", "service", "web")?["Spec"];
         let template = &spec["TaskTemplate"];
-        for (found, wanted) in [
+        for (found, expected) in [
             (&spec["Name"], "\"web\""),
             (&spec["Labels"]["tier"], "\"front\""),
             (&spec["Mode"]["Replicated"]["Replicas"], "2"),
@@ -560,9 +588,9 @@ fn services_are_made_changed_and_removed() {
             (&template["RestartPolicy"]["Delay"], "1000000000"),
         ] {
             let found = found.to_string();
-            ensure!(found == wanted, "{found} should be {wanted} in {spec:#}");
+            ensure!(found == expected, "{found} should be {expected} in {spec:#}");
         }
-        cluster.answers(&["n1", "n2"], 8080, 10)?;
+        cluster.wait_for_port(&["n1", "n2"], 8080, 10)?;
         let environment = get(cluster.address("n1")?, 8080, "/env")?;
         ensure!(
             environment.contains("BOTH=flag\n") && environment.contains("FROM_FILE=1\n"),
@@ -574,23 +602,23 @@ fn services_are_made_changed_and_removed() {
         rejected(&["service", "create", "--name", "two", "-p", "8080:80", "rswarm/demo"], "8080")?;
 
         // D04, D05: scaling does not touch the tasks that stay.
-        let two = cluster.runs("n1", "web", 2, 10)?;
+        let two = cluster.wait_for_replicas("n1", "web", 2, 10)?;
         n1(&["service", "scale", "web=5"])?;
-        let five = cluster.runs("n1", "web", 5, 10)?;
-        ensure!(two.iter().all(|task| five.contains_id(&task.id)), "{}", told(&five));
+        let five = cluster.wait_for_replicas("n1", "web", 5, 10)?;
+        ensure!(two.iter().all(|task| five.contains_id(&task.id)), "{}", describe_tasks(&five));
         n1(&["service", "scale", "web=0"])?;
         eventually("none runs", 20, || Ok(cluster.running("n1", "web")?.is_empty()))?;
         ensure!(n1(&["service", "ls", "--format", "{{.Replicas}}"])? == "0/0\n", "D08");
         n1(&["service", "scale", "web=2"])?;
-        cluster.runs("n1", "web", 2, 10)?;
+        cluster.wait_for_replicas("n1", "web", 2, 10)?;
 
         // D07, D08, D24: lists, filters, names and prefixes of ids.
         cluster.create("n1", "api", &["--replicas", "0", "--label", "tier=back"])?;
-        for (filter, wanted) in
+        for (filter, expected) in
             [("name=w", "web\n"), ("label=tier=back", "api\n"), ("mode=replicated", "api\nweb\n")]
         {
             let found = n1(&["service", "ls", "--filter", filter, "--format", "{{.Name}}"])?;
-            ensure!(found == wanted, "{filter} chooses {found}");
+            ensure!(found == expected, "{filter} chooses {found}");
         }
         ensure!(n1(&["service", "ls", "--filter", "name=web", "--format", "{{.Replicas}}"])? == "2/2\n");
         let id = n1(&["service", "ls", "-q", "--filter", "name=web"])?.trim().to_string();
@@ -598,7 +626,7 @@ fn services_are_made_changed_and_removed() {
         ensure!(found.trim() == "web", "{found}");
         rejected(&["service", "inspect", "nobody"], "nobody")?;
 
-        // D15: invalid options are refused, and leave nothing.
+        // D15: invalid options are rejected, and leave nothing.
         for (options, why) in [
             (&["--name", "no_such/name"][..], "name"),
             (&["--limit-memory", "1m"], "memory"),
@@ -612,10 +640,10 @@ fn services_are_made_changed_and_removed() {
                 cluster.rejected("n1", &[&["service", "create"], options, &["rswarm/demo"]].concat())?;
             ensure!(
                 output.to_lowercase().contains(why),
-                "{options:?} should be refused because of {why}: {output}"
+                "{options:?} should be rejected because of {why}: {output}"
             );
         }
-        ensure!(cluster.services("n1")? == ["api", "web"], "what was refused leaves nothing");
+        ensure!(cluster.services("n1")? == ["api", "web"], "a rejected service was created");
 
         // A task that fits no node waits, and shows the reason.
         for (name, option, why) in [
@@ -626,7 +654,11 @@ fn services_are_made_changed_and_removed() {
             eventually(&format!("{name} says why it waits"), 10, || {
                 let tasks = cluster.tasks("n1", name)?;
                 let waits = tasks.iter().all(|task| task.current_state.starts_with("Pending"));
-                ensure!(waits && tasks.iter().any(|task| task.error.contains(why)), "{}", told(&tasks));
+                ensure!(
+                    waits && tasks.iter().any(|task| task.error.contains(why)),
+                    "{}",
+                    describe_tasks(&tasks)
+                );
                 Ok(true)
             })?;
         }
@@ -637,17 +669,17 @@ fn services_are_made_changed_and_removed() {
         println!("an unknown image: {}", failed.trim());
 
         // D19: removal ends tasks, also those that never ran, and frees ports.
-        let last = cluster.runs("n1", "web", 2, 10)?;
+        let last = cluster.wait_for_replicas("n1", "web", 2, 10)?;
         n1(&["service", "rm", "web", "nowhere", "huge", "unknown", "api"])?;
         for task in &last {
-            ensure!(container(&task.id).is_err(), "{} has ended", task.name);
+            ensure!(container(&task.id).is_err(), "{} has exited", task.name);
         }
         ensure!(n1(&["service", "ls", "-q"])?.is_empty());
         for round in 0..3 {
             cluster
                 .create("n1", "web", &["--publish", "8080:80"])
                 .with_context(|| format!("round {round}"))?;
-            cluster.runs("n1", "web", 1, 10)?;
+            cluster.wait_for_replicas("n1", "web", 1, 10)?;
             n1(&["service", "rm", "web"])?;
         }
         Ok(())
@@ -655,7 +687,7 @@ fn services_are_made_changed_and_removed() {
 }
 
 #[test]
-fn on_three_machines_by_hand() {
+fn a_cluster_is_set_up_upgraded_and_removed_on_bare_machines() {
     bare_machines("by-hand", 3, |cluster| {
         let nodes = ["n1", "n2", "n3"];
         let before = nodes.map(|node| traces(cluster, node));
@@ -667,13 +699,13 @@ fn on_three_machines_by_hand() {
         let token = output.split_whitespace().find(|word| word.starts_with("RSWTKN-")).context("a token")?;
         cluster.rejects("n1", &["init", "--advertise-addr", &first], "already")?;
 
-        // Wrong and rotated tokens are refused, and leave nothing (A02, A03).
+        // Wrong and rotated tokens are rejected, and leave nothing (A02, A03).
         let join = |node: usize, token: &str| {
             ["join", "--state-dir", &state[node], "--token", token, &first].map(String::from)
         };
         let join = |node: usize, token: &str| {
-            let message = join(node, token);
-            cluster.rswarm(nodes[node], &message.each_ref().map(String::as_str))
+            let args = join(node, token);
+            cluster.rswarm(nodes[node], &args.each_ref().map(String::as_str))
         };
         let (head, secret) = token.rsplit_once('-').context("a token has parts")?;
         let wrong = format!("{head}-{}", secret.chars().rev().collect::<String>());
@@ -689,17 +721,17 @@ fn on_three_machines_by_hand() {
         // The others join (A01).
         join(1, rotated.trim())?.ok()?;
         join(2, rotated.trim())?.ok()?;
-        for (node, manages) in [("n1", "Leader"), ("n2", ""), ("n3", "")] {
+        for (node, manager_status) in [("n1", "Leader"), ("n2", ""), ("n3", "")] {
             eventually(&format!("{node} is a ready member"), 20, || {
-                Ok(cluster.of_node("n1", node, "Status")? == "Ready"
-                    && cluster.of_node("n1", node, "ManagerStatus")? == manages)
+                Ok(cluster.node_column("n1", node, "Status")? == "Ready"
+                    && cluster.node_column("n1", node, "ManagerStatus")? == manager_status)
             })?;
         }
 
         // The first service.
         cluster.create("n1", "web", &["--replicas", "3", "--publish", "8080:80"])?;
-        let tasks = cluster.runs("n1", "web", 3, 20)?;
-        cluster.answers(&nodes, 8080, 10)?;
+        let tasks = cluster.wait_for_replicas("n1", "web", 3, 20)?;
+        cluster.wait_for_port(&nodes, 8080, 10)?;
         let processes = processes_of(&tasks)?;
 
         // An upgrade: one daemon after the other is stopped, and the new binary started.
@@ -712,13 +744,16 @@ fn on_three_machines_by_hand() {
             cluster.lab.node(node).exec(&["sh", "-c", &start])?.ok()?;
             eventually(&format!("{node} is back"), 20, || {
                 Ok(cluster
-                    .of_node(node, node, "Status")
-                    .or_else(|_| cluster.of_node("n1", node, "Status"))?
+                    .node_column(node, node, "Status")
+                    .or_else(|_| cluster.node_column("n1", node, "Status"))?
                     == "Ready")
             })?;
-            cluster.answers(&nodes, 8080, 10)?;
+            cluster.wait_for_port(&nodes, 8080, 10)?;
         }
-        ensure!(processes_of(&cluster.runs("n1", "web", 3, 20)?)? == processes, "no container was restarted");
+        ensure!(
+            processes_of(&cluster.wait_for_replicas("n1", "web", 3, 20)?)? == processes,
+            "no container was restarted"
+        );
 
         // Finally every machine leaves, and everything is removed. A worker that has just lost its leader can
         // leave only after it has found the next one.
@@ -729,15 +764,16 @@ fn on_three_machines_by_hand() {
             stop_daemon(cluster, node)?;
             cluster.lab.node(node).exec(&["rm", "-r", state])?.ok()?;
             let (before, after) = (before?, traces(cluster, node)?);
-            // Mounts of other programs, which the machine has got with its namespace, may have ended meanwhile.
+            // Mounts that the node inherited with its namespace may have been unmounted since, so only new entries
+            // matter.
             let new: Vec<&str> =
                 after.lines().filter(|line| !before.lines().any(|old| old == *line)).collect();
             ensure!(new.is_empty(), "{node} keeps {new:#?}");
         }
         for task in &tasks {
-            ensure!(container(&task.id).is_err(), "{} has ended", task.name);
-            let groups = control_groups_of(std::path::Path::new("/sys/fs/cgroup"), &task.id);
-            ensure!(groups.is_empty(), "{groups:?} are left");
+            ensure!(container(&task.id).is_err(), "{} has exited", task.name);
+            let cgroups = task_cgroups(std::path::Path::new("/sys/fs/cgroup"), &task.id);
+            ensure!(cgroups.is_empty(), "{cgroups:?} are left");
         }
         Ok(())
     });
@@ -752,7 +788,7 @@ fn a_machine_joins_and_leaves_ten_times() {
         let drained = ["--state-dir", &states[0], "--advertise-addr", &first, "--availability", "drain"];
         cluster.ok("n1", &[&["init"], &drained[..]].concat())?;
         cluster.ok("n1", &["service", "create", "--detach", "--name", "web", "rswarm/demo"])?;
-        eventually("the task waits, and says for what", 10, || {
+        eventually("the task is pending with a reason", 10, || {
             let tasks = cluster.tasks("n1", "web")?;
             Ok(tasks.len() == 1
                 && tasks[0].current_state.starts_with("Pending")
@@ -764,11 +800,11 @@ fn a_machine_joins_and_leaves_ten_times() {
         let mut left = None;
         for round in 0..10 {
             cluster.ok("n2", &join)?;
-            let tasks = cluster.runs("n1", "web", 1, 20)?;
-            ensure!(tasks[0].node == "n2", "{}", told(&tasks));
+            let tasks = cluster.wait_for_replicas("n1", "web", 1, 20)?;
+            ensure!(tasks[0].node == "n2", "{}", describe_tasks(&tasks));
             // A04: only its daemon is left.
             cluster.ok("n2", &["leave"])?;
-            ensure!(container(&tasks[0].id).is_err(), "its container has ended");
+            ensure!(container(&tasks[0].id).is_err(), "its container has exited");
             let (id, listed) = {
                 let listed =
                     cluster.ok("n1", &["node", "ls", "--format", "{{.ID}} {{.Hostname}} {{.Status}}"])?;
@@ -787,12 +823,16 @@ fn a_machine_joins_and_leaves_ten_times() {
                 // A20: a node that joins drained gets no task from the first moment.
                 join.extend(["--availability", "drain"]);
                 cluster.ok("n2", &join)?;
-                eventually("n2 is ready", 10, || Ok(cluster.of_node("n1", "n2", "Status")? == "Ready"))?;
+                eventually("n2 is ready", 10, || Ok(cluster.node_column("n1", "n2", "Status")? == "Ready"))?;
                 let tasks = cluster.tasks("n1", "web")?;
-                ensure!(tasks.iter().all(|task| !task.is_wanted() || task.node != "n2"), "{}", told(&tasks));
+                ensure!(
+                    tasks.iter().all(|task| !task.is_wanted() || task.node != "n2"),
+                    "{}",
+                    describe_tasks(&tasks)
+                );
                 join.truncate(join.len() - 2);
                 cluster.ok("n1", &["node", "update", "--availability", "active", "n2"])?;
-                cluster.runs("n1", "web", 1, 20)?;
+                cluster.wait_for_replicas("n1", "web", 1, 20)?;
                 cluster.ok("n2", &["leave"])?;
                 cluster.ok("n1", &["node", "rm", "n2"])?;
             }
@@ -808,48 +848,48 @@ fn a_machine_joins_and_leaves_ten_times() {
 
 /// The traces of rswarm on a machine: mounts, network devices, and files that a reboot removes.
 fn traces(cluster: &Cluster, node: &str) -> Result<String> {
-    let look = "cut -d' ' -f5- /proc/self/mountinfo | sort; ls /sys/class/net; find /run/rswarm ! -type d";
-    cluster.lab.node(node).exec(&["sh", "-c", look])?.ok()
+    let script = "cut -d' ' -f5- /proc/self/mountinfo | sort; ls /sys/class/net; find /run/rswarm ! -type d";
+    cluster.lab.node(node).exec(&["sh", "-c", script])?.ok()
 }
 
 /// The cgroups below a directory that are named after a task.
-fn control_groups_of(directory: &std::path::Path, task: &str) -> Vec<std::path::PathBuf> {
+fn task_cgroups(directory: &std::path::Path, task: &str) -> Vec<std::path::PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             if entry.file_name().to_string_lossy().starts_with(task) {
                 found.push(entry.path());
             }
-            found.extend(control_groups_of(&entry.path(), task));
+            found.extend(task_cgroups(&entry.path(), task));
         }
     }
     found
 }
 
 #[derive(Debug)]
-struct Requests {
-    answered: usize,
+struct RequestStats {
+    succeeded: usize,
     failed: usize,
-    /// The longest time between two answers.
-    gap: Duration,
+    /// The longest time between two responses.
+    longest_gap: Duration,
 }
 
 /// Sends requests to one node until told to stop.
-fn ask_on(address: Ipv4Addr, stop: &AtomicBool) -> Requests {
-    let mut seen = Requests { answered: 0, failed: 0, gap: Duration::ZERO };
+fn send_requests(address: Ipv4Addr, stop: &AtomicBool) -> RequestStats {
+    let mut seen = RequestStats { succeeded: 0, failed: 0, longest_gap: Duration::ZERO };
     let mut last = Instant::now();
     while !stop.load(Ordering::Relaxed) {
         match get_within(address, 8080, "/", Duration::from_millis(300)) {
             Ok(_) => {
-                seen.answered += 1;
-                seen.gap = seen.gap.max(last.elapsed());
+                seen.succeeded += 1;
+                seen.longest_gap = seen.longest_gap.max(last.elapsed());
                 last = Instant::now();
             }
             Err(_) => seen.failed += 1,
         }
         thread::sleep(Duration::from_millis(5));
     }
-    seen.gap = seen.gap.max(last.elapsed());
+    seen.longest_gap = seen.longest_gap.max(last.elapsed());
     seen
 }
 
@@ -874,11 +914,11 @@ fn ids(tasks: &[Task]) -> BTreeSet<&str> {
 }
 
 /// The addresses that the tasks behind port 8080 report, by task.
-fn told_addresses(cluster: &Cluster, count: usize) -> Result<BTreeSet<(String, String)>> {
+fn reported_addresses(cluster: &Cluster, count: usize) -> Result<BTreeSet<(String, String)>> {
     let mut output = BTreeSet::new();
-    eventually(&format!("{count} tasks tell their address"), 20, || {
+    eventually(&format!("{count} tasks report their address"), 20, || {
         let body = get(cluster.address("n1")?, 8080, "/")?;
-        output.insert((fact(&body, "task")?, fact(&body, "address")?));
+        output.insert((demo_field(&body, "task")?, demo_field(&body, "address")?));
         Ok(output.len() == count)
     })?;
     Ok(output)
@@ -890,49 +930,58 @@ fn kill(pid: i32) -> Result<()> {
 }
 
 #[test]
-fn a_running_task_is_entered_from_every_manager() {
+fn exec_stats_and_port_forwarding_work_through_a_follower() {
     scenario("doors", 3, 2, |cluster| {
         // The task runs on the worker; the command goes to the manager that does not lead.
         cluster.create("n1", "web", &["--constraint", "node.hostname==n3"])?;
-        let task = cluster.runs("n1", "web", 1, 20)?.remove(0);
-        let requested = if cluster.leader("n1")? == "n1" { "n2" } else { "n1" };
-        let output = cluster.ok(requested, &["exec", "web.1", "/rswarm", "--version"])?;
+        let task = cluster.wait_for_replicas("n1", "web", 1, 20)?.remove(0);
+        let follower = if cluster.leader("n1")? == "n1" { "n2" } else { "n1" };
+        let output = cluster.ok(follower, &["exec", "web.1", "/rswarm", "--version"])?;
         ensure!(output.starts_with("rswarm "), "{output}");
 
         // The exit code is the command's, and so is the error message.
-        let ran = cluster.rswarm(requested, &["exec", "-i", &task.id, "/rswarm", "nonsense"])?;
-        ensure!(ran.code == 2 && ran.stderr.contains("nonsense") && ran.stdout.is_empty(), "{ran:?}");
-        let ran = cluster.rswarm(requested, &["exec", "web.1", "/nothing"])?;
-        ensure!(ran.code == 127 && ran.stderr.contains("no such file"), "{ran:?}");
-        let ran = cluster.rswarm(requested, &["exec", "-t", "web.1", "/rswarm", "nonsense"])?;
-        ensure!(ran.code == 2 && ran.stdout.contains("nonsense") && ran.stderr.is_empty(), "{ran:?}");
-        cluster.rejects(requested, &["exec", "wob.1", "/rswarm"], "did you mean `web.1`")?;
-        // A worker enters its own tasks, and knows no others.
+        let result = cluster.rswarm(follower, &["exec", "-i", &task.id, "/rswarm", "nonsense"])?;
+        ensure!(
+            result.code == 2 && result.stderr.contains("nonsense") && result.stdout.is_empty(),
+            "{result:?}"
+        );
+        let result = cluster.rswarm(follower, &["exec", "web.1", "/nothing"])?;
+        ensure!(result.code == 127 && result.stderr.contains("no such file"), "{result:?}");
+        let result = cluster.rswarm(follower, &["exec", "-t", "web.1", "/rswarm", "nonsense"])?;
+        ensure!(
+            result.code == 2 && result.stdout.contains("nonsense") && result.stderr.is_empty(),
+            "{result:?}"
+        );
+        cluster.rejects(follower, &["exec", "wob.1", "/rswarm"], "did you mean `web.1`")?;
+        // A worker can exec into its own tasks only.
         ensure!(cluster.ok("n3", &["exec", "web.1", "/rswarm", "--version"])?.starts_with("rswarm "));
         cluster.rejects("n3", &["exec", "web.2", "/rswarm"], "manager")?;
 
-        let processes = cluster.ok(requested, &["top", "web.1"])?;
+        let processes = cluster.ok(follower, &["top", "web.1"])?;
         ensure!(processes.lines().count() == 2 && processes.contains("demo"), "{processes}");
-        let stats = cluster.ok(requested, &["stats", "--no-stream", "--format", "json", "web"])?;
+        let stats = cluster.ok(follower, &["stats", "--no-stream", "--format", "json", "web"])?;
         let stats: Vec<serde_json::Value> = cluster::json_lines(&stats)?;
         ensure!(stats.len() == 1 && stats[0]["Name"] == "web.1" && stats[0]["PIDs"] != "0", "{stats:?}");
-        ensure!(cluster.ok(requested, &["logs", "--until", "2020-01-01T00:00:00Z", "web"])?.is_empty());
+        ensure!(cluster.ok(follower, &["logs", "--until", "2020-01-01T00:00:00Z", "web"])?.is_empty());
 
-        // A paused task does not answer on its port; after it is resumed, it does.
-        let words = ["rswarm", "port-forward", "--address", "0.0.0.0", "web.1", "18080:80"];
-        let mut forward = cluster.lab.node(requested).command(&words)?;
+        // A paused task does not respond on its port; after it is resumed, it does.
+        let args = ["rswarm", "port-forward", "--address", "0.0.0.0", "web.1", "18080:80"];
+        let mut forward = cluster.lab.node(follower).command(&args)?;
         let mut forward = forward.stdout(std::process::Stdio::piped()).spawn()?;
         let forwarded = (|| -> Result<()> {
             let mut line = String::new();
-            let stdout = forward.stdout.as_mut().context("it has an output")?;
+            let stdout = forward.stdout.as_mut().context("stdout is piped")?;
             std::io::BufRead::read_line(&mut std::io::BufReader::new(stdout), &mut line)?;
             ensure!(line.ends_with(" -> 80\n"), "{line}");
-            let address = cluster.address(requested)?;
-            ensure!(fact(&get(address, 18080, "/")?, "task")?.contains(&task.id));
-            cluster.ok(requested, &["pause", "web.1"])?;
-            ensure!(get_within(address, 18080, "/", Duration::from_millis(500)).is_err(), "it is paused");
-            cluster.rejects(requested, &["exec", "web.1", "/rswarm"], "paused")?;
-            cluster.ok(requested, &["unpause", "web.1"])?;
+            let address = cluster.address(follower)?;
+            ensure!(demo_field(&get(address, 18080, "/")?, "task")?.contains(&task.id));
+            cluster.ok(follower, &["pause", "web.1"])?;
+            ensure!(
+                get_within(address, 18080, "/", Duration::from_millis(500)).is_err(),
+                "a paused task responded"
+            );
+            cluster.rejects(follower, &["exec", "web.1", "/rswarm"], "paused")?;
+            cluster.ok(follower, &["unpause", "web.1"])?;
             get(address, 18080, "/").map(drop)
         })();
         forward.kill()?;
@@ -942,9 +991,9 @@ fn a_running_task_is_entered_from_every_manager() {
 }
 
 #[test]
-fn a_task_is_attached_to_copied_from_and_retuned_where_it_runs() {
+fn attach_cp_and_in_place_updates_work_on_a_remote_task() {
     scenario("attach", 3, 2, |cluster| {
-        let words =
+        let args =
             ["service", "create", "--name", "talk", "--constraint", "node.hostname==n3", "-p", "8081:80"];
         let more = [
             "--restart-condition",
@@ -955,54 +1004,57 @@ fn a_task_is_attached_to_copied_from_and_retuned_where_it_runs() {
             "--limit-memory",
             "64m",
         ];
-        cluster.ok("n1", &[&words[..], &more, &["rswarm/demo", "--print-every", "100ms"]].concat())?;
-        let task = cluster.runs("n1", "talk", 1, 20)?.remove(0);
-        let requested = if cluster.leader("n1")? == "n1" { "n2" } else { "n1" };
+        cluster.ok("n1", &[&args[..], &more, &["rswarm/demo", "--print-every", "100ms"]].concat())?;
+        let task = cluster.wait_for_replicas("n1", "talk", 1, 20)?.remove(0);
+        let follower = if cluster.leader("n1")? == "n1" { "n2" } else { "n1" };
 
         // Files are copied in and out, by name and as an archive, but not through links.
-        let shell = |script: &str| cluster.lab.node(requested).exec(&["sh", "-c", script]);
+        let shell = |script: &str| cluster.lab.node(follower).exec(&["sh", "-c", script]);
         shell("echo hello >/tmp/one && rswarm cp /tmp/one talk.1:/two")?.ok()?;
         let back = shell("rswarm cp talk.1:/two /tmp/three && cat /tmp/three")?.ok()?;
         ensure!(back == "hello\n", "{back}");
         let archived =
             shell("tar -C /tmp -cf - one | rswarm cp - talk.1:/ && rswarm cp talk.1:/one - | tar -xOf -")?;
         ensure!(archived.ok()? == "hello\n");
-        cluster.rejects(requested, &["cp", "talk.1:/none", "/tmp/x"], "No such file")?;
-        cluster.rejects(requested, &["cp", "/tmp/one", "/tmp/x"], "must be in a task")?;
+        cluster.rejects(follower, &["cp", "talk.1:/none", "/tmp/x"], "No such file")?;
+        cluster.rejects(follower, &["cp", "/tmp/one", "/tmp/x"], "must be in a task")?;
 
         // New limits are applied to the running task.
         cluster
-            .ok(requested, &["service", "update", "--limit-memory", "96m", "--limit-pids", "77", "talk"])?;
-        let usage = || cluster.ok(requested, &["stats", "--no-stream", "--format", "{{.MemUsage}}", "talk"]);
-        eventually("it may use more", 20, || Ok(usage()?.contains("96MiB")))?;
-        ensure!(cluster.runs("n1", "talk", 1, 20)?.contains_id(&task.id), "it was replaced");
+            .ok(follower, &["service", "update", "--limit-memory", "96m", "--limit-pids", "77", "talk"])?;
+        let usage = || cluster.ok(follower, &["stats", "--no-stream", "--format", "{{.MemUsage}}", "talk"]);
+        eventually("the new memory limit applies", 20, || Ok(usage()?.contains("96MiB")))?;
+        ensure!(
+            cluster.wait_for_replicas("n1", "talk", 1, 20)?.contains_id(&task.id),
+            "the task was replaced"
+        );
 
         // An attached client receives the output, and exits with the task's code.
         let attached = cluster
             .lab
-            .node(requested)
+            .node(follower)
             .command(&["rswarm", "attach", "--no-stdin", "talk.1"])?
             .stdout(std::process::Stdio::piped())
             .spawn();
         let mut attached = attached?;
         let mut lines = std::io::BufRead::lines(std::io::BufReader::new(
-            attached.stdout.take().context("it has an output")?,
+            attached.stdout.take().context("stdout is piped")?,
         ));
-        let line = lines.next().context("it says something")??;
+        let line = lines.next().context("`attach` printed nothing")??;
         ensure!(line.contains("line "), "{line}");
         get(cluster.address("n3")?, 8081, "/fail?code=7")?;
         let output: Vec<String> = lines.collect::<Result<_, _>>()?;
         ensure!(output.iter().any(|line| line.contains("failing with exit code 7")), "{output:?}");
         ensure!(attached.wait()?.code() == Some(7));
 
-        // The files of an ended task can still be copied.
+        // The files of an exited task can still be copied.
         let back = eventually_some(20, || {
-            let ran = shell(&format!("rswarm cp {}:/two -", task.id))?;
-            Ok((ran.code == 0).then_some(ran.stdout))
+            let result = shell(&format!("rswarm cp {}:/two -", task.id))?;
+            Ok((result.code == 0).then_some(result.stdout))
         })?;
         ensure!(back.contains("hello"), "{back}");
-        cluster.rejects(requested, &["cp", "/tmp/one", &format!("{}:/two", task.id)], "is not running")?;
-        cluster.rejects(requested, &["attach", &task.id], "is not running")?;
+        cluster.rejects(follower, &["cp", "/tmp/one", &format!("{}:/two", task.id)], "is not running")?;
+        cluster.rejects(follower, &["attach", &task.id], "is not running")?;
         Ok(())
     });
 }
@@ -1010,41 +1062,41 @@ fn a_task_is_attached_to_copied_from_and_retuned_where_it_runs() {
 /// Waits until `find` returns a value.
 fn eventually_some<T>(seconds: u64, mut find: impl FnMut() -> Result<Option<T>>) -> Result<T> {
     let mut found = None;
-    eventually("it is there", seconds, || {
+    eventually("the value is available", seconds, || {
         found = find()?;
         Ok(found.is_some())
     })?;
-    found.context("it is there")
+    found.context("the value is available")
 }
 
 #[test]
-fn the_root_is_replaced_and_no_node_is_lost() {
+fn nodes_survive_or_rejoin_after_a_root_ca_rotation() {
     scenario("roots", 4, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "4", "--publish", "8080:80"])?;
-        let processes = processes_of(&cluster.runs("n1", "web", 4, 20)?)?;
+        let processes = processes_of(&cluster.wait_for_replicas("n1", "web", 4, 20)?)?;
         let first = cluster.ok("n1", &["ca"])?;
         let old_token = cluster.ok("n1", &["join-token", "-q", "worker"])?;
         ensure!(first.starts_with("-----BEGIN CERTIFICATE-----"), "it prints the certificate: {first}");
 
         // Through a manager that does not lead, with all nodes ready.
-        let requested =
+        let follower =
             ["n1", "n2"].into_iter().find(|node| cluster.leader("n1").is_ok_and(|leader| leader != *node));
         let digest =
-            cluster.ok(requested.context("two nodes lead")?, &["ca", "--rotate", "--timeout", "30s"])?;
+            cluster.ok(follower.context("two nodes lead")?, &["ca", "--rotate", "--timeout", "30s"])?;
         let second = cluster.ok("n1", &["ca"])?;
-        ensure!(second != first, "it is another root");
+        ensure!(second != first, "the root certificate did not change");
         let new_token = cluster.ok("n3", &["join-token", "-q", "worker"])?;
         ensure!(
             new_token.contains(digest.trim()) && !old_token.contains(digest.trim()),
             "{digest} {new_token}"
         );
-        cluster.answers(&["n1", "n2", "n3", "n4"], 8080, 10)?;
+        cluster.wait_for_port(&["n1", "n2", "n3", "n4"], 8080, 10)?;
 
-        // Then with one node off, which is given up.
+        // Rotate again with one node down, and finish without it.
         cluster.lab.daemon_stop("n4")?;
-        eventually("n4 is called down", 10, || Ok(cluster.of_node("n1", "n4", "Status")? == "Down"))?;
+        eventually("n4 is marked down", 10, || Ok(cluster.node_column("n1", "n4", "Status")? == "Down"))?;
         cluster.ok("n1", &["ca", "--rotate", "--detach"])?;
-        eventually("it waits for n4 alone", 10, || {
+        eventually("the rotation waits only for n4", 10, || {
             let output: serde_json::Value =
                 serde_json::from_str(&cluster.ok("n1", &["ca", "--format", "json"])?)?;
             let output = &output["RootRotation"];
@@ -1053,7 +1105,7 @@ fn the_root_is_replaced_and_no_node_is_lost() {
         })?;
         let status = cluster.ok("n2", &["status"])?;
         ensure!(status.contains("waiting for n4") && status.contains("rswarm ca --finish"), "{status}");
-        ensure!(cluster.ok("n1", &["ca"])? == second, "the old root counts until the end");
+        ensure!(cluster.ok("n1", &["ca"])? == second, "the old root applies until the rotation finishes");
         cluster.ok("n3", &["ca", "--finish"])?;
         eventually("the old root is gone", 10, || {
             Ok(["n1", "n2", "n3"].into_iter().all(|node| {
@@ -1068,8 +1120,8 @@ fn the_root_is_replaced_and_no_node_is_lost() {
             Ok(status.contains("rswarm leave --force"))
         })?;
         ensure!(
-            cluster.of_node("n1", "n4", "Status")? == "Down",
-            "its certificate is of no root that counts"
+            cluster.node_column("n1", "n4", "Status")? == "Down",
+            "n4's certificate must no longer be trusted"
         );
 
         // The node can join again, but only with a token of the present root.
@@ -1082,7 +1134,7 @@ fn the_root_is_replaced_and_no_node_is_lost() {
             let printed = cluster.ok("n1", &["node", "ls", "--format", "{{.Hostname}} {{.Status}}"])?;
             Ok(printed.lines().any(|line| line == "n4 Ready"))
         })?;
-        let now = processes_of(&cluster.runs("n1", "web", 4, 20)?)?;
+        let now = processes_of(&cluster.wait_for_replicas("n1", "web", 4, 20)?)?;
         let kept = processes.intersection(&now).count();
         ensure!(kept >= 3, "no task on the others was touched: {processes:?} {now:?}");
         Ok(())
@@ -1090,7 +1142,7 @@ fn the_root_is_replaced_and_no_node_is_lost() {
 }
 
 #[test]
-fn a_saved_lab_begins_again_beside_the_one_it_was() {
+fn a_saved_lab_runs_alongside_the_original() {
     scenario("saved", 3, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "3", "--restart-delay", "0s"])?;
         let moving = tempfile::tempdir()?;
@@ -1105,47 +1157,47 @@ fn a_saved_lab_begins_again_beside_the_one_it_was() {
             cluster.lab.resume(node)?;
         }
         ensure!(rswarm_chaos::lab::saved_name(&file)? == "saved");
-        let base = cluster.lab.directory().parent().context("a lab lies in a directory")?;
+        let base = cluster.lab.directory().parent().context("the lab has no parent directory")?;
         rswarm_chaos::lab::Lab::down(base, "copy")?;
         let program = cluster.lab.program()?;
         let interrupted = AtomicBool::new(false);
-        let began = Instant::now();
+        let started_at = Instant::now();
         let copy = rswarm_chaos::lab::Lab::load(base, "copy", &file, &program, &mut |_, _| (), &interrupted)?;
         let copy = Cluster { lab: copy };
-        let here = cluster.runs("n2", "web", 3, 20)?;
+        let here = cluster.wait_for_replicas("n2", "web", 3, 20)?;
         // Until its nodes have reported, the tasks from before the power cut are listed as running.
         eventually("new tasks run after the power cut", 40, || {
-            let there = copy.runs("n2", "web", 3, 40)?;
+            let there = copy.wait_for_replicas("n2", "web", 3, 40)?;
             Ok(here.iter().all(|task| there.iter().all(|other| other.id != task.id)))
         })?;
         println!(
             "a lab of {} KiB was loaded and ran again after {:.1?}",
             file.metadata()?.len() >> 10,
-            began.elapsed()
+            started_at.elapsed()
         );
-        ensure!(copy.address("n1").is_err(), "its network is the other's, seen from here");
+        ensure!(copy.address("n1").is_err(), "the host must route the subnet to the original lab");
         copy.ok("n3", &["service", "scale", "--detach", "web=1"])?;
-        copy.runs("n1", "web", 1, 20)?;
-        cluster.runs("n1", "web", 3, 20).map(drop)
+        copy.wait_for_replicas("n1", "web", 1, 20)?;
+        cluster.wait_for_replicas("n1", "web", 3, 20).map(drop)
     });
 }
 
 #[test]
-fn a_cluster_of_two_versions_works_rises_with_its_last_manager_and_takes_no_older_one_from_then_on() {
+fn the_feature_level_rises_with_the_last_upgrade_and_older_managers_are_then_rejected() {
     bare_machines("versions", 4, |cluster| {
         let nodes = ["n1", "n2", "n3", "n4"];
         let first = cluster.address("n1")?.to_string();
         let state = nodes.map(|node| cluster.state(node).display().to_string());
         // A daemon started by such a command behaves like the previous version.
-        let as_before = |node: usize, words: &[&str]| {
+        let run_old_version = |node: usize, args: &[&str]| {
             let before = ["env", "RSWARM_LEVEL_MAX=1", "rswarm"];
-            cluster.lab.node(nodes[node]).exec(&[&before[..], words, &["--state-dir", &state[node]]].concat())
+            cluster.lab.node(nodes[node]).exec(&[&before[..], args, &["--state-dir", &state[node]]].concat())
         };
         let level = |node: &str| cluster.ok(node, &["status", "--format", "{{.Level}}"]);
-        as_before(0, &["init", "--advertise-addr", &first])?.ok()?;
+        run_old_version(0, &["init", "--advertise-addr", &first])?.ok()?;
         let token = cluster.ok("n1", &["join-token", "-q", "manager"])?;
         let join = ["join", "--token", token.trim(), &first];
-        as_before(1, &join)?.ok()?;
+        run_old_version(1, &join)?.ok()?;
         cluster.ok("n3", &[&join[..], &["--state-dir", &state[2]]].concat())?;
 
         // Each manager accepts writes, also while a newer one leads, and the log gets no entries that the
@@ -1153,15 +1205,15 @@ fn a_cluster_of_two_versions_works_rises_with_its_last_manager_and_takes_no_olde
         for node in &nodes[..3] {
             cluster.write(node, &format!("by-{node}"))?;
         }
-        ensure!(level("n1")?.trim() == "1" && level("n3")?.trim() == "1", "two are of the version before");
+        ensure!(level("n1")?.trim() == "1" && level("n3")?.trim() == "1", "two managers run the old version");
         stop_daemon(cluster, "n1")?;
-        eventually("another leads and takes writes", 20, || {
+        eventually("another manager leads and accepts writes", 20, || {
             cluster.write("n3", "without-n1").map(|()| true)
         })?;
         // This command fails, but starts a daemon of the newer version.
         cluster.rejected("n1", &["init", "--state-dir", &state[0]])?;
         eventually("n1 has caught up", 20, || Ok(cluster.services("n1")?.len() == 4))?;
-        ensure!(level("n1")?.trim() == "1", "n2 is still of the version before");
+        ensure!(level("n1")?.trim() == "1", "n2 still runs the old version");
         stop_daemon(cluster, "n2")?;
         cluster.rejected("n2", &["init", "--state-dir", &state[1]])?;
         for node in &nodes[..3] {
@@ -1171,11 +1223,11 @@ fn a_cluster_of_two_versions_works_rises_with_its_last_manager_and_takes_no_olde
             cluster.write(node, &format!("again-by-{node}"))?;
         }
 
-        let rejected = as_before(3, &join)?;
+        let rejected = run_old_version(3, &join)?;
         let now = format!("cluster is at feature level {}", rswarm_control::level::LATEST);
-        let words = ["n4 runs rswarm", "supports feature level 1", &now];
-        let output = words.iter().all(|words| rejected.stderr.contains(words));
-        ensure!(rejected.code == 1 && output, "{}", rejected.stderr);
+        let expected = ["n4 runs rswarm", "supports feature level 1", &now];
+        let is_explained = expected.iter().all(|part| rejected.stderr.contains(part));
+        ensure!(rejected.code == 1 && is_explained, "{}", rejected.stderr);
         for (node, state) in nodes.iter().zip(&state).take(3) {
             stop_daemon(cluster, node)?;
             cluster.lab.node(node).exec(&["rm", "-r", state])?.ok()?;

@@ -9,7 +9,7 @@ use std::thread;
 use anyhow::{Result, ensure};
 use rswarm_chaos::lab::Ran;
 
-use crate::cluster::{Cluster, container, eventually, fact, get, inside, lookup, scenario};
+use crate::cluster::{Cluster, container, demo_field, eventually, get, in_netns, lookup, scenario};
 
 /// Runs `up` on a node for a project with this file.
 fn up(cluster: &Cluster, node: &str, project: &str, text: &str, more: &[&str]) -> Result<Ran> {
@@ -19,7 +19,7 @@ fn up(cluster: &Cluster, node: &str, project: &str, text: &str, more: &[&str]) -
 }
 
 /// The process of a service's only container, whether or not it is healthy.
-fn process(cluster: &Cluster, service: &str) -> Result<i32> {
+fn container_pid(cluster: &Cluster, service: &str) -> Result<i32> {
     Ok(container(&cluster.tasks("n1", service)?[0].id)?.0)
 }
 
@@ -60,33 +60,36 @@ services:
                 && notes[0].contains("log driver `syslog` is not supported"),
             "{deployed:?}"
         );
-        let (plain, host) = (process(cluster, "shop_plain")?, process(cluster, "shop_host")?);
-        let of = |pid: i32, path: &str| PathBuf::from(format!("/proc/{pid}/{path}"));
+        let (plain, host) = (container_pid(cluster, "shop_plain")?, container_pid(cluster, "shop_host")?);
+        let proc_path = |pid: i32, path: &str| PathBuf::from(format!("/proc/{pid}/{path}"));
         let daemon = crate::cluster::daemons(cluster, "n1")?[0];
         for namespace in ["ns/pid", "ns/ipc"] {
-            let [plain, host, node] = [plain, host, daemon].map(|pid| fs::read_link(of(pid, namespace)).ok());
+            let [plain, host, node] =
+                [plain, host, daemon].map(|pid| fs::read_link(proc_path(pid, namespace)).ok());
             ensure!(host == node && plain != node, "{namespace}: {plain:?}, {host:?}, {node:?}");
         }
         let is_privileged = |pid| -> Result<[bool; 3]> {
-            let (status, mounts) =
-                (fs::read_to_string(of(pid, "status"))?, fs::read_to_string(of(pid, "mounts"))?);
-            let held =
+            let (status, mounts) = (
+                fs::read_to_string(proc_path(pid, "status"))?,
+                fs::read_to_string(proc_path(pid, "mounts"))?,
+            );
+            let capabilities =
                 status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:\t")?, 16).ok());
-            let has_sys_admin = held.is_some_and(|held| held & 1 << 21 != 0);
+            let has_sys_admin = capabilities.is_some_and(|capabilities| capabilities & 1 << 21 != 0);
             Ok([has_sys_admin, status.contains("Seccomp:\t0"), mounts.contains(" /sys sysfs rw")])
         };
         ensure!([is_privileged(plain)?, is_privileged(host)?] == [[false; 3], [true; 3]]);
-        let tmpfs = fs::metadata(of(plain, "root/run/app"))?;
+        let tmpfs = fs::metadata(proc_path(plain, "root/run/app"))?;
         ensure!((tmpfs.uid(), tmpfs.gid()) == (1000, 1001));
-        ensure!(fs::read_to_string(of(plain, "environ"))?.contains("HASH=$2y$10$.\0"));
+        ensure!(fs::read_to_string(proc_path(plain, "environ"))?.contains("HASH=$2y$10$.\0"));
         ensure!(!cluster.ok("n1", &["compose", "-p", "shop", "logs", "plain"])?.is_empty());
 
         let fixed = Ipv4Addr::new(172, 28, 0, 10);
-        let task = || inside(plain, || fact(&get(fixed, 80, "/")?, "task"));
-        ensure!(inside(plain, || lookup("wazuh.manager"))? == [fixed]);
-        ensure!(inside(plain, || lookup("plain.1"))?[0].octets()[..3] == [172, 28, 5]);
+        let task = || in_netns(plain, || demo_field(&get(fixed, 80, "/")?, "task"));
+        ensure!(in_netns(plain, || lookup("wazuh.manager"))? == [fixed]);
+        ensure!(in_netns(plain, || lookup("plain.1"))?[0].octets()[..3] == [172, 28, 5]);
         for node in ["n1", "n2"] {
-            inside(crate::cluster::daemons(cluster, node)?[0], || get(Ipv4Addr::LOCALHOST, 8080, "/"))?;
+            in_netns(crate::cluster::daemons(cluster, node)?[0], || get(Ipv4Addr::LOCALHOST, 8080, "/"))?;
             ensure!(
                 get(cluster.address(node)?, 8080, "/").is_err(),
                 "the port is open on {node}'s own address"
@@ -99,7 +102,7 @@ services:
         up(cluster, "n1", "shop", &file.replace("==n2", "==n1"), &["wazuh.manager"])?.ok()?;
         eventually("the new task has the address", 10, || Ok(task()? != before))?;
         let again = up(cluster, "n1", "shop", &file.replace("==n2", "==n1"), &[])?.ok()?;
-        ensure!(!again.contains("updated") && process(cluster, "shop_plain")? == plain, "{again}");
+        ensure!(!again.contains("updated") && container_pid(cluster, "shop_plain")? == plain, "{again}");
         Ok(())
     });
 }
@@ -123,10 +126,10 @@ networks:
         cluster.ok("n1", &["network", "create", "proxy"])?;
         up(cluster, "n1", "bar", PEERS, &["--detach", "api", "client"])?.ok()?;
         up(cluster, "n1", "foo", PEERS, &["--detach"])?.ok()?;
-        let foo = cluster.runs("n1", "foo_api", 1, 20)?.remove(0);
+        let foo = cluster.wait_for_replicas("n1", "foo_api", 1, 20)?.remove(0);
         ensure!(!cluster.services("n1")?.contains(&"bar_zk".to_owned()));
         let client = container(&foo.id)?.0;
-        let resolve = |name: &str| inside(client, || lookup(name));
+        let resolve = |name: &str| in_netns(client, || lookup(name));
         eventually("both peers are unhealthy", 20, || {
             Ok(cluster.ok("n1", &["compose", "-p", "foo", "ps", "zk"])?.matches("(unhealthy)").count() == 2)
         })?;
@@ -138,7 +141,7 @@ networks:
             ensure!(resolve(name)? == resolve("zk-1")?, "{name}");
         }
         for (client, other) in [("foo_client", "bar_api"), ("bar_client", "foo_api")] {
-            inside(container(&cluster.runs("n1", client, 1, 20)?[0].id)?.0, || {
+            in_netns(container(&cluster.wait_for_replicas("n1", client, 1, 20)?[0].id)?.0, || {
                 let own = lookup("api")?;
                 ensure!(own.len() == 1 && own != lookup(other)?, "{own:?}");
                 Ok(())
@@ -146,9 +149,9 @@ networks:
         }
         ensure!(resolve("api")? == resolve("api.1")?, "a task cannot listen on its service's name");
         for peer in ["zk-1", "zk-2"] {
-            inside(client, || get(lookup(peer)?[0], 80, "/healthy"))?;
+            in_netns(client, || get(lookup(peer)?[0], 80, "/healthy"))?;
         }
-        let recovered = cluster.runs("n1", "foo_zk", 2, 20)?;
+        let recovered = cluster.wait_for_replicas("n1", "foo_zk", 2, 20)?;
         ensure!(recovered.iter().all(|task| peers.contains(&task.id)), "unhealthy containers were replaced");
         Ok(())
     });
@@ -178,10 +181,10 @@ services:
         let deploy = |text: &str| up(cluster, follower, "shop", text, &[]);
         let history = || cluster.ok(follower, &["stack", "history", "--format", "{{.Outcome}}", "shop"]);
         deploy(&file(1, SUCCEEDS, ""))?.ok()?;
-        let first = cluster.runs(follower, "shop_web", 1, 5)?.remove(0).id;
+        let first = cluster.wait_for_replicas(follower, "shop_web", 1, 5)?.remove(0).id;
         let failed = deploy(&file(2, "--fail-after 300ms --exit-code 1", ""))?;
         ensure!(failed.code == 3 && failed.stderr.contains("dependency failed to start"), "{failed:?}");
-        ensure!(cluster.runs(follower, "shop_web", 1, 5)?[0].id == first);
+        ensure!(cluster.wait_for_replicas(follower, "shop_web", 1, 5)?[0].id == first);
 
         let (third, fourth) = thread::scope(|scope| {
             let third = scope.spawn(|| deploy(&file(3, SUCCEEDS, "--unhealthy")));
@@ -193,7 +196,7 @@ services:
                 eventually("there is another leader", 20, || Ok(cluster.leader(follower)? != leader))
             })
             .and_then(|_| deploy(&file(4, SUCCEEDS, "")));
-            (third.join().expect("it does not panic"), fourth)
+            (third.join().expect("the thread does not panic"), fourth)
         });
         let third = third?;
         fourth?.ok()?;

@@ -1,11 +1,11 @@
-//! Images made by the tests themselves.
+//! Builds image archives for tests.
 
 use anyhow::Result;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tar::{EntryType, Header};
 
-/// The header of a layer's entry of this kind.
+/// The tar header of a layer entry.
 pub fn entry(kind: EntryType, mode: u32, size: usize) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);

@@ -9,12 +9,12 @@ use crate::cluster::{Cluster, eventually, scenario};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-fn explained(cluster: &Cluster, node: &str, words: &[&str]) -> Result<Value> {
-    let printed = cluster.ok(node, &[&["why", "--format", "json"], words].concat())?;
+fn explain(cluster: &Cluster, node: &str, args: &[&str]) -> Result<Value> {
+    let printed = cluster.ok(node, &[&["why", "--format", "json"], args].concat())?;
     serde_json::from_str(&printed).with_context(|| printed.clone())
 }
 
-fn has(text: &str, parts: &[&str]) -> Result<()> {
+fn ensure_contains(text: &str, parts: &[&str]) -> Result<()> {
     for part in parts {
         ensure!(text.contains(part), "`{part}` is not in: {text}");
     }
@@ -25,23 +25,23 @@ fn has(text: &str, parts: &[&str]) -> Result<()> {
 fn a_cluster_explains_its_tasks_lists_events_and_applies_plans() {
     scenario("insight", 3, 2, |cluster| {
         cluster.create("n1", "web", &["--replicas", "2", "--detach"])?;
-        cluster.runs("n1", "web", 2, 20)?;
+        cluster.wait_for_replicas("n1", "web", 2, 20)?;
 
-        // The reason for a task's node, and the task's history, from a manager that may not lead.
-        let output = explained(cluster, "n2", &["web.1"])?;
-        has(output["Summary"].as_str().unwrap_or_default(), &["is running on n"])?;
+        // A task's placement and history, from a manager that may be a follower.
+        let output = explain(cluster, "n2", &["web.1"])?;
+        ensure_contains(output["Summary"].as_str().unwrap_or_default(), &["is running on n"])?;
         ensure!(output["Placement"]["Rank"] == 1 && output["Placement"]["Of"] == 3, "{output}");
         let history = output["History"].as_array().context("a history")?;
-        let whats: Vec<&str> = history.iter().filter_map(|past| past["What"].as_str()).collect();
-        ensure!(whats.first() == Some(&"created") && whats.last() == Some(&"running"), "{whats:?}");
-        ensure!(history.iter().all(|past| past["Index"].as_u64() > Some(0)), "{output}");
+        let actions: Vec<&str> = history.iter().filter_map(|entry| entry["What"].as_str()).collect();
+        ensure!(actions.first() == Some(&"created") && actions.last() == Some(&"running"), "{actions:?}");
+        ensure!(history.iter().all(|entry| entry["Index"].as_u64() > Some(0)), "{output}");
         let text = cluster.ok("n1", &["why", "web.1"])?;
-        has(
+        ensure_contains(
             &text,
             &["Task web.1 is running on n", "Placement if scheduled now", "History", "for revision 1 by "],
         )?;
 
-        // The reason why a task waits: every filter that refused, and the nearest miss.
+        // Why a task is pending: every filter that rejected a node, and the closest match.
         let big = ["--detach", "--reserve-memory", "1000g", "--constraint", "node.hostname!=n3"];
         cluster.create("n1", "big", &big)?;
         eventually("the task says why it waits", 10, || {
@@ -51,13 +51,13 @@ fn a_cluster_explains_its_tasks_lists_events_and_applies_plans() {
                 "does not hold on 1 node",
                 "insufficient memory on 2 nodes",
             ];
-            has(&text, &rejected)?;
-            has(&text, &["closest match: n", "lacks "])?;
+            ensure_contains(&text, &rejected)?;
+            ensure_contains(&text, &["closest match: n", "lacks "])?;
             Ok(true)
         })?;
         cluster.ok("n1", &["service", "rm", "big"])?;
-        let nobody = cluster.rejected("n1", &["why", "wbe"])?;
-        has(&nobody, &["no such task, service or node: wbe", "did you mean `web`?"])?;
+        let not_found = cluster.rejected("n1", &["why", "wbe"])?;
+        ensure_contains(&not_found, &["no such task, service or node: wbe", "did you mean `web`?"])?;
 
         // Events are the same on every manager, in Docker's form; a worker names the managers to ask.
         let events =
@@ -67,40 +67,46 @@ fn a_cluster_explains_its_tasks_lists_events_and_applies_plans() {
         let first: Value = serde_json::from_str(one.lines().next().context("an event")?)?;
         ensure!(first["Type"] == "container" && first["Action"] == "create", "{first}");
         ensure!(first["Actor"]["Attributes"]["com.docker.swarm.service.name"] == "web", "{first}");
-        has(
+        ensure_contains(
             &cluster.ok("n1", &["events", "--filter", "type=service"])?,
             &["service create", "name=big", "service remove"],
         )?;
-        has(&cluster.rejected("n3", &["events"])?, &["is a worker", "run the command on a manager"])?;
+        ensure_contains(
+            &cluster.rejected("n3", &["events"])?,
+            &["is a worker", "run the command on a manager"],
+        )?;
 
-        // A dry run shows a change and makes none of it.
+        // A dry run shows a change without applying it.
         let output = cluster.ok("n1", &["service", "scale", "--dry-run", "web=3"])?;
-        has(
+        ensure_contains(
             &output,
             &["deploy.replicas: 2 → 3", "web.3", "starts", "2 tasks stay unchanged", "Nothing was changed"],
         )?;
-        ensure!(cluster.runs("n1", "web", 2, 5)?.len() == 2);
+        ensure!(cluster.wait_for_replicas("n1", "web", 2, 5)?.len() == 2);
 
-        // A plan is carried out exactly.
+        // A plan is applied exactly.
         let file = cluster.lab.directory().join("plan.json");
-        let path = file.to_str().context("a path in text")?;
+        let path = file.to_str().context("the path is not UTF-8")?;
         cluster.ok("n2", &["service", "scale", "--plan-out", path, "web=5"])?;
         let plan: Value = serde_json::from_str(&std::fs::read_to_string(&file)?)?;
         cluster.ok("n1", &["service", "apply-plan", "--detach", path])?;
-        let done: BTreeMap<String, String> =
-            cluster.runs("n1", "web", 5, 20)?.into_iter().map(|task| (task.name, task.node)).collect();
+        let actual: BTreeMap<String, String> = cluster
+            .wait_for_replicas("n1", "web", 5, 20)?
+            .into_iter()
+            .map(|task| (task.name, task.node))
+            .collect();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let tasks = plan["tasks"].as_array().context("tasks")?;
         let planned: BTreeMap<String, String> =
             tasks.iter().map(|task| (text(&task["name"]), text(&task["then"]))).collect();
-        ensure!(done == planned, "planned {planned:?}, done {done:?}");
+        ensure!(actual == planned, "planned {planned:?}, done {actual:?}");
 
-        // A plan is refused as a whole when the cluster has changed in a way that matters.
+        // A plan is rejected as a whole when the cluster has changed in a way that matters.
         cluster.ok("n1", &["node", "update", "--plan-out", path, "--availability", "drain", "n3"])?;
         cluster.ok("n1", &["service", "scale", "--detach", "web=4"])?;
         let rejected = cluster.rejected("n1", &["service", "apply-plan", path])?;
-        has(&rejected, &["the plan is out of date: ", "--dry-run"])?;
-        ensure!(cluster.of_node("n1", "n3", "Availability")? == "Active");
+        ensure_contains(&rejected, &["the plan is out of date: ", "--dry-run"])?;
+        ensure!(cluster.node_column("n1", "n3", "Availability")? == "Active");
         Ok(())
     });
 }

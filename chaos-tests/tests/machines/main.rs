@@ -1,6 +1,6 @@
 //! Clusters of real daemons with real containers: services, nodes, and the faults that they survive.
 //!
-//! Needs root; skipped without it. One program for many subjects, because each program takes seconds to build.
+//! Needs root; skipped without it. All modules share one test binary, because each takes seconds to build.
 
 mod cluster;
 mod clusters;

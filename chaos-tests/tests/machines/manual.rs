@@ -11,11 +11,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 use crate::cluster::{Cluster, eventually, unjoined_nodes};
 
 /// The first lines that mark a block which cannot run on a lab.
-const MARKS: [&str; 3] = ["# Needs a real server", "# Needs a registry", "# Needs Docker"];
+const SKIP_MARKERS: [&str; 3] = ["# Needs a real server", "# Needs a registry", "# Needs Docker"];
 /// Guides that change nodes or need a healthy cluster. They run in turn, after the others have run concurrently.
 const EXCLUSIVE: [&str; 2] = ["maintenance.md", "production.md"];
-/// The words of commands that change nothing, which are therefore repeated until the cluster has caught up.
-const READS: [&str; 6] = ["curl", "logs", "ls", "ps", "status", "why"];
+/// Read-only commands, which are retried until the cluster has caught up.
+const READ_ONLY_COMMANDS: [&str; 6] = ["curl", "logs", "ls", "ps", "status", "why"];
 /// How the pages abbreviate a join token.
 const TOKEN: &str = "RSWTKN-1-…";
 
@@ -26,13 +26,13 @@ fn the_tutorial_and_the_guides_work_as_written() {
         guides(&summary).into_iter().partition(|page| EXCLUSIVE.contains(page));
     assert!(exclusive.len() == EXCLUSIVE.len() && !concurrent.is_empty(), "{exclusive:?}, {concurrent:?}");
     unjoined_nodes("manual", 3, |cluster| {
-        follow(cluster, "tutorial.md")?;
+        run_page(cluster, "tutorial.md")?;
         thread::scope(|scope| {
             let readers: Vec<_> =
-                concurrent.iter().map(|page| scope.spawn(move || follow(cluster, page))).collect();
+                concurrent.iter().map(|page| scope.spawn(move || run_page(cluster, page))).collect();
             readers.into_iter().try_for_each(|reader| reader.join().expect("a page causes no panic"))
         })?;
-        exclusive.iter().try_for_each(|page| follow(cluster, page))
+        exclusive.iter().try_for_each(|page| run_page(cluster, page))
     });
 }
 
@@ -58,7 +58,7 @@ fn pages_are_split_into_files_and_commands() {
 
 #[test]
 fn output_may_differ_only_in_numbers_ages_and_omissions() {
-    for (shown, printed, expected) in [
+    for (documented, printed, expected) in [
         ("web.1  n1  Running 5 seconds ago", "web.2 n3 Running Less than a second ago", true),
         ("web: converged …", "web: converged, 1 task running", false),
         ("web: converged, …", "web: converged, 1 task running", true),
@@ -66,7 +66,7 @@ fn output_may_differ_only_in_numbers_ages_and_omissions() {
         ("web.1 Running", "web.1 Failed", false),
         ("web.1 Running", "web.1 Running (unhealthy)", false),
     ] {
-        assert_eq!(matches(&stable_words(shown), &stable_words(printed)), expected, "{shown}");
+        assert_eq!(matches(&stable_words(documented), &stable_words(printed)), expected, "{documented}");
     }
 }
 
@@ -89,7 +89,7 @@ fn guides(summary: &str) -> Vec<&str> {
 }
 
 /// Carries out the steps of a page, in a directory of its own.
-fn follow(cluster: &Cluster, page: &str) -> Result<()> {
+fn run_page(cluster: &Cluster, page: &str) -> Result<()> {
     let directory = cluster.lab.directory().join(page);
     fs::create_dir_all(&directory)?;
     let first = cluster.address("n1")?.to_string();
@@ -98,15 +98,15 @@ fn follow(cluster: &Cluster, page: &str) -> Result<()> {
         match step {
             Step::File { name, text } => fs::write(directory.join(name), text)?,
             Step::Command { node, line, output } => {
-                let typed = line.replace("192.0.2.1", &first).replace(TOKEN, &token);
+                let command = line.replace("192.0.2.1", &first).replace(TOKEN, &token);
                 let mut attempt = || {
-                    let printed = run(cluster, &node, &directory, &typed, &output)?;
+                    let printed = run(cluster, &node, &directory, &command, &output)?;
                     if let Some(word) = printed.split_whitespace().find(|word| word.starts_with("RSWTKN-")) {
                         word.clone_into(&mut token);
                     }
                     Ok(true)
                 };
-                let result = match line.split_whitespace().any(|word| READS.contains(&word)) {
+                let result = match line.split_whitespace().any(|word| READ_ONLY_COMMANDS.contains(&word)) {
                     true => eventually("it prints what the page shows", 10, attempt).map(drop),
                     false => attempt().map(drop),
                 };
@@ -118,14 +118,14 @@ fn follow(cluster: &Cluster, page: &str) -> Result<()> {
 }
 
 /// Runs a command, which must print every line that the page shows, and fail only if the page shows an error.
-fn run(cluster: &Cluster, node: &str, directory: &Path, line: &str, shown: &[String]) -> Result<String> {
+fn run(cluster: &Cluster, node: &str, directory: &Path, line: &str, documented: &[String]) -> Result<String> {
     let script = format!("cd \"$0\" && {line}");
     let directory = directory.to_string_lossy();
-    let ran = cluster.lab.node(node).exec(&["bash", "-o", "pipefail", "-c", &script, &directory])?;
-    let printed = format!("{}\n{}", ran.stdout, ran.stderr);
-    let should_fail = shown.iter().any(|line| line.starts_with("Error:"));
-    ensure!((ran.code != 0) == should_fail, "it exits with {}:\n{printed}", ran.code);
-    for line in shown {
+    let result = cluster.lab.node(node).exec(&["bash", "-o", "pipefail", "-c", &script, &directory])?;
+    let printed = format!("{}\n{}", result.stdout, result.stderr);
+    let should_fail = documented.iter().any(|line| line.starts_with("Error:"));
+    ensure!((result.code != 0) == should_fail, "it exits with {}:\n{printed}", result.code);
+    for line in documented {
         let words = stable_words(line);
         let is_printed = printed.lines().any(|printed| matches(&words, &stable_words(printed)));
         ensure!(is_printed, "the page shows `{line}`, but the output is:\n{printed}");
@@ -140,7 +140,10 @@ fn steps(page: &str) -> Result<Vec<Step>> {
         let (language, text) = block.split_once('\n').context("a code block without lines")?;
         let first = text.lines().next().unwrap_or_default();
         if first.starts_with("# Needs") {
-            ensure!(MARKS.iter().any(|mark| first.starts_with(mark)), "`{first}` is none of {MARKS:?}");
+            ensure!(
+                SKIP_MARKERS.iter().any(|mark| first.starts_with(mark)),
+                "`{first}` is none of {SKIP_MARKERS:?}"
+            );
         } else if let ("yaml", Some(name)) = (language, first.strip_prefix("# ")) {
             steps.push(Step::File { name: name.into(), text: text.into() });
         } else if ["sh", "console"].contains(&language) {
@@ -177,8 +180,8 @@ fn stable_words(line: &str) -> Vec<&str> {
 }
 
 /// Whether the words are equal, where `…` stands for any number of words.
-fn matches(shown: &[&str], printed: &[&str]) -> bool {
-    match shown.split_first() {
+fn matches(documented: &[&str], printed: &[&str]) -> bool {
+    match documented.split_first() {
         None => printed.is_empty(),
         Some((&"…", rest)) => (0..=printed.len()).any(|skipped| matches(rest, &printed[skipped..])),
         Some((word, rest)) => printed.first() == Some(word) && matches(rest, &printed[1..]),

@@ -13,28 +13,28 @@ use tar::EntryType;
 use super::image::{archive, entry};
 
 /// The directory of the database's files.
-pub const DATA: &str = "/var/lib/postgresql/data";
+pub const DATA_DIR: &str = "/var/lib/postgresql/data";
 
-fn printed(command: &mut Command) -> Result<String> {
-    let ran = command.output().with_context(|| format!("cannot run {command:?}"))?;
-    // These tools also fail if one of several arguments is not found, and answer the others.
-    Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
+fn stdout_of(command: &mut Command) -> Result<String> {
+    let result = command.output().with_context(|| format!("cannot run {command:?}"))?;
+    // The exit code is ignored: these tools fail if any argument is not found, but still print the other results.
+    Ok(String::from_utf8_lossy(&result.stdout).into_owned())
 }
 
 /// The files of the installed packages together with `tools`, or the package that has to be installed. A package
 /// is given as a pattern for dpkg and the name to install.
-pub fn packaged(packages: &[(&str, &str)], tools: &[&str]) -> Result<Result<Vec<PathBuf>, String>> {
+pub fn package_files(packages: &[(&str, &str)], tools: &[&str]) -> Result<Result<Vec<PathBuf>, String>> {
     let mut files: Vec<PathBuf> = tools.iter().map(PathBuf::from).collect();
     for (pattern, install) in packages {
         let format = "--showformat=${db:Status-Status} ${Package}\n";
-        let known = printed(Command::new("dpkg-query").args(["--show", format, pattern]))?;
-        let names: Vec<&str> = known.lines().filter_map(|line| line.strip_prefix("installed ")).collect();
+        let statuses = stdout_of(Command::new("dpkg-query").args(["--show", format, pattern]))?;
+        let names: Vec<&str> = statuses.lines().filter_map(|line| line.strip_prefix("installed ")).collect();
         if names.is_empty() {
             return Ok(Err(format!("this needs the Debian package {install}")));
         }
-        let listed = printed(Command::new("dpkg-query").arg("--listfiles").args(names))?;
-        let unread = ["/doc/", "/man/", "/locale/", "/lintian/", "/bitcode/", "llvm"];
-        let is_used = |path: &&str| !unread.iter().any(|unread| path.contains(unread));
+        let listed = stdout_of(Command::new("dpkg-query").arg("--listfiles").args(names))?;
+        let excluded = ["/doc/", "/man/", "/locale/", "/lintian/", "/bitcode/", "llvm"];
+        let is_used = |path: &&str| !excluded.iter().any(|excluded| path.contains(excluded));
         files.extend(listed.lines().filter(is_used).map(PathBuf::from));
     }
     files.retain(|path| path.is_file());
@@ -47,7 +47,7 @@ fn libraries(files: &[PathBuf]) -> Result<Vec<PathBuf>> {
         let name = path.to_string_lossy();
         name.contains("/bin/") || name.contains("/sbin/") || name.contains(".so")
     };
-    let output = printed(Command::new("ldd").args(files.iter().filter(is_code)))?;
+    let output = stdout_of(Command::new("ldd").args(files.iter().filter(is_code)))?;
     let paths = output.lines().filter_map(|line| line.split_whitespace().find(|word| word.starts_with('/')));
     Ok(paths.filter(|path| !path.ends_with(':')).map(PathBuf::from).collect())
 }
@@ -69,34 +69,34 @@ pub fn image(name: &str, files: Vec<PathBuf>, texts: &[(&str, &str)]) -> Result<
         ("sys", 0o755, 0, 0),
         ("tmp", 0o1777, 0, 0),
         ("var/lib/nginx", 0o755, 0, 0),
-        (DATA.trim_start_matches('/'), 0o700, ids[0], ids[1]),
+        (DATA_DIR.trim_start_matches('/'), 0o700, ids[0], ids[1]),
     ] {
         let mut header = entry(EntryType::Directory, mode, 0);
         header.set_uid(uid);
         header.set_gid(gid);
         layer.append_data(&mut header, path, &[][..])?;
     }
-    // By their real paths; links are followed, so that each name is a file.
+    // Keyed by canonical path. Symlinks are followed, so each entry is a regular file.
     let mut all: BTreeMap<PathBuf, PathBuf> = BTreeMap::new();
     let needed = libraries(&files)?;
     for file in files.into_iter().chain(needed).chain(["/etc/passwd", "/etc/group"].map(PathBuf::from)) {
         let (Some(parent), Some(name)) = (file.parent(), file.file_name()) else { continue };
         all.insert(parent.canonicalize()?.join(name), file);
     }
-    for (place, file) in all {
+    for (target, file) in all {
         let (bytes, mode) = (fs::read(&file)?, fs::metadata(&file)?.permissions().mode());
         let mut header = entry(EntryType::Regular, mode & 0o777, bytes.len());
-        layer.append_data(&mut header, place.strip_prefix("/")?, &bytes[..])?;
+        layer.append_data(&mut header, target.strip_prefix("/")?, &bytes[..])?;
     }
     for (path, text) in texts {
         layer.append_data(&mut entry(EntryType::Regular, 0o644, text.len()), path, text.as_bytes())?;
     }
-    let path = format!("PATH=/usr/bin:/usr/sbin:{}", database_programs()?.display());
+    let path = format!("PATH=/usr/bin:/usr/sbin:{}", postgres_bin_dir()?.display());
     archive(name, &layer.into_inner()?, &json!({ "Env": [path, "LC_ALL=C"] }))
 }
 
-/// The directory of the programs of PostgreSQL's only, or newest, version.
-fn database_programs() -> Result<PathBuf> {
+/// The `bin` directory of the newest installed PostgreSQL.
+fn postgres_bin_dir() -> Result<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").context("no PostgreSQL")?.flatten();
     let newest = versions.map(|version| version.path()).max().context("no version of PostgreSQL")?;
     Ok(newest.join("bin"))

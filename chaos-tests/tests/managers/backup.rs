@@ -9,7 +9,7 @@ use crate::cluster::{self, Cluster, container, eventually, scenario};
 use anyhow::{Context, Result, ensure};
 
 /// Stops a node's daemon and deletes its state, as if the machine had been installed anew.
-fn raze(cluster: &Cluster, node: &str) -> Result<()> {
+fn wipe_node(cluster: &Cluster, node: &str) -> Result<()> {
     cluster.ok(node, &["leave", "--force"])?;
     cluster.lab.daemon_stop(node)?;
     let state = cluster.state(node);
@@ -18,33 +18,36 @@ fn raze(cluster: &Cluster, node: &str) -> Result<()> {
     cluster.lab.daemon_start(node)
 }
 
-/// Finds the indented line with this beginning.
-fn announced(output: &str, beginning: &str) -> Result<String> {
-    let line = output.lines().map(str::trim).find(|line| line.starts_with(beginning));
-    Ok(line.with_context(|| format!("{beginning} is not announced: {output}"))?.to_string())
+/// Finds the indented line with this prefix.
+fn find_line(output: &str, prefix: &str) -> Result<String> {
+    let line = output.lines().map(str::trim).find(|line| line.starts_with(prefix));
+    Ok(line.with_context(|| format!("{prefix} is not in the output: {output}"))?.to_string())
 }
 
 #[test]
-fn a_cluster_that_was_lost_as_a_whole_is_made_again_from_its_backup_on_another_machine() {
+fn a_lost_cluster_is_restored_from_its_backup_on_another_machine() {
     scenario("backup", 4, 3, |cluster| {
         let base = cluster.lab.directory().to_owned();
-        let place = |name: &str| base.join(name).to_string_lossy().into_owned();
-        let (file, key) = (place("cluster.backup"), place("key"));
+        let path_of = |name: &str| base.join(name).to_string_lossy().into_owned();
+        let (file, key) = (path_of("cluster.backup"), path_of("key"));
         cluster.create("n1", "web", &["--replicas", "2"])?;
-        cluster.runs("n1", "web", 2, 20)?;
+        cluster.wait_for_replicas("n1", "web", 2, 20)?;
 
         // Any manager can make a backup, a worker cannot, and a failed backup leaves no file.
         let leader = cluster.leader("n1")?;
-        let follower = ["n1", "n2", "n3"].into_iter().find(|node| *node != leader).context("one follows")?;
+        let follower = ["n1", "n2", "n3"].into_iter().find(|node| *node != leader).context("no follower")?;
         cluster.rejects("n4", &["backup", "-o", &file], "on a manager")?;
-        cluster.rejects("n1", &["backup", "-o", &place("no/such/place")], "cannot write")?;
+        cluster.rejects("n1", &["backup", "-o", &path_of("no/such/place")], "cannot write")?;
         cluster.write(&leader, "last")?;
-        // The machine for the restored cluster is none of the lost one's nodes.
-        raze(cluster, "n4")?;
+        // The cluster is restored on a machine that is not one of its nodes.
+        wipe_node(cluster, "n4")?;
         cluster.ok("n1", &["node", "rm", "--force", "n4"])?;
         let output = cluster.ok(follower, &["backup", "-o", &file])?;
-        ensure!(fs::metadata(&file)?.permissions().mode() & 0o777 == 0o600, "it is its owner's alone");
-        fs::write(&key, announced(&output, "RSWKEY-1-")?)?;
+        ensure!(
+            fs::metadata(&file)?.permissions().mode() & 0o777 == 0o600,
+            "only the owner may read the backup"
+        );
+        fs::write(&key, find_line(&output, "RSWKEY-1-")?)?;
         let left: Vec<_> = fs::read_dir(&base)?.flatten().map(|file| file.file_name()).collect();
         ensure!(!left.iter().any(|name| name.to_string_lossy().starts_with(".cluster")), "{left:?}");
         let restore = ["restore", &file, "--recovery-key-file", &key];
@@ -58,12 +61,12 @@ fn a_cluster_that_was_lost_as_a_whole_is_made_again_from_its_backup_on_another_m
 
         // A truncated file, another key, or the file of a newer version restore nothing.
         let bytes = fs::read(&file)?;
-        let (cut, other) = (place("cut.backup"), place("other-key"));
-        fs::write(&cut, &bytes[..bytes.len() - 1])?;
+        let (truncated, other) = (path_of("cut.backup"), path_of("other-key"));
+        fs::write(&truncated, &bytes[..bytes.len() - 1])?;
         fs::write(&other, format!("RSWKEY-1-{:0>50}", "1"))?;
         let newer = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/tests/data/backups/newer-version.backup");
         for (file, key, message) in [
-            (cut.as_str(), key.as_str(), "is truncated"),
+            (truncated.as_str(), key.as_str(), "is truncated"),
             (&file, &other, "wrong recovery key for this backup"),
             (newer, &key, "written by rswarm 999.1.0"),
         ] {
@@ -76,18 +79,18 @@ fn a_cluster_that_was_lost_as_a_whole_is_made_again_from_its_backup_on_another_m
 
         let output = cluster.ok("n4", &restore)?;
         ensure!(output.contains("in epoch ") && output.contains("its only manager"), "{output}");
-        ensure!(cluster.services("n4")? == ["last", "web"], "it is as it was then: {output}");
-        // The image has to be made again.
+        ensure!(cluster.services("n4")? == ["last", "web"], "the services must match the backup: {output}");
+        // The image has to be rebuilt first.
         eventually("the service runs again", 90, || {
             let now = cluster.running("n4", "web")?;
-            ensure!(now.iter().all(|task| task.node == "n4"), "{}", cluster::told(&now));
+            ensure!(now.iter().all(|task| task.node == "n4"), "{}", cluster::describe_tasks(&now));
             Ok(now.len() == 2)
         })?;
 
         // A new machine joins with a new token.
         let address = format!("{}:2377", cluster.address("n4")?);
         cluster.lab.start("n3")?;
-        raze(cluster, "n3")?;
+        wipe_node(cluster, "n3")?;
         let token = cluster.ok("n4", &["join-token", "--rotate", "-q", "manager"])?;
         cluster.ok("n3", &["join", "--token", token.trim(), &address])?;
         cluster.write("n3", "by-the-new-one")?;
@@ -101,8 +104,8 @@ fn a_cluster_that_was_lost_as_a_whole_is_made_again_from_its_backup_on_another_m
         eventually("three managers vote", 20, || {
             Ok(cluster.ok("n2", &["status"])?.contains("3 of 3 managers"))
         })?;
-        ensure!(cluster.services("n2")? == ["by-the-new-one", "last", "web"], "nothing of the old life");
-        cluster.runs("n2", "web", 2, 30)?;
+        ensure!(cluster.services("n2")? == ["by-the-new-one", "last", "web"], "n2 must discard its old log");
+        cluster.wait_for_replicas("n2", "web", 2, 30)?;
         Ok(())
     });
 }
@@ -111,30 +114,30 @@ fn a_cluster_that_was_lost_as_a_whole_is_made_again_from_its_backup_on_another_m
 fn a_worker_whose_managers_are_gone_rejoins_the_restored_cluster_with_its_containers() {
     scenario("rejoined", 3, 1, |cluster| {
         let base = cluster.lab.directory().to_owned();
-        let place = |name: &str| base.join(name).to_string_lossy().into_owned();
-        let (file, passphrase) = (place("cluster.backup"), place("passphrase"));
+        let path_of = |name: &str| base.join(name).to_string_lossy().into_owned();
+        let (file, passphrase) = (path_of("cluster.backup"), path_of("passphrase"));
         fs::write(&passphrase, "a horse, a battery and a staple\n")?;
         cluster.create("n1", "web", &["--replicas", "3", "--constraint", "node.hostname!=n1"])?;
-        let before = cluster.runs("n1", "web", 3, 20)?;
+        let before = cluster.wait_for_replicas("n1", "web", 3, 20)?;
         let on_n2: Vec<_> = before.iter().filter(|task| task.node == "n2").cloned().collect();
         let own = on_n2.first().context("one runs on n2")?;
         let process = container(&own.id)?;
         cluster.ok("n1", &["backup", "-o", &file, "--passphrase-file", &passphrase])?;
         cluster.lab.kill("n1")?;
-        raze(cluster, "n3")?;
+        wipe_node(cluster, "n3")?;
 
         let restore = ["restore", &file, "--passphrase-file", &passphrase];
         let output = cluster.ok("n3", &restore)?;
-        let rejoin = announced(&output, "rswarm rejoin ")?;
+        let rejoin = find_line(&output, "rswarm rejoin ")?;
         let output = cluster.ok("n2", &rejoin.split(' ').skip(1).collect::<Vec<_>>())?;
         ensure!(output.contains("as a worker"), "{output}");
-        cluster.runs("n3", "web", 3, 40)?;
-        ensure!(container(&own.id)? == process, "what ran there runs on");
+        cluster.wait_for_replicas("n3", "web", 3, 40)?;
+        ensure!(container(&own.id)? == process, "the container must keep running");
         // The node keeps the new managers' addresses.
         cluster.lab.daemon_kill("n2")?;
         cluster.lab.daemon_start("n2")?;
-        eventually("n2 is ready", 20, || Ok(cluster.of_node("n3", "n2", "Status")? == "Ready"))?;
-        ensure!(container(&own.id)? == process, "what ran there runs on");
+        eventually("n2 is ready", 20, || Ok(cluster.node_column("n3", "n2", "Status")? == "Ready"))?;
+        ensure!(container(&own.id)? == process, "the container must keep running");
         Ok(())
     });
 }

@@ -1,9 +1,11 @@
-//! Daemons that end at each step of founding, joining or renewing a membership: the next daemon finds either
-//! the old state or the new one, and goes on. And managers whose disks fill up.
+//! Crashes daemons at each step of init, join and certificate renewal: the restarted daemon must find either the old
+//! state or the new one, and continue. Also covers managers whose disks fill up.
 //!
 //! Needs root; skipped without it.
 
-use crate::cluster::{self, Cluster, bare_machines, container, daemons, eventually, stop_daemon, told};
+use crate::cluster::{
+    self, Cluster, bare_machines, container, daemons, describe_tasks, eventually, stop_daemon,
+};
 use anyhow::{Context, Result, ensure};
 use std::net::Shutdown;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -11,70 +13,71 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
 
-/// The steps of writing an identity.
-const WRITING: [&str; 5] =
+/// The crash points in writing an identity file.
+const IDENTITY_CRASH_POINTS: [&str; 5] =
     ["identity.opened", "identity.written", "identity.synced", "identity.named", "identity.durable"];
 
-/// Runs a command that starts a daemon, which ends at `point`.
-fn dies(cluster: &Cluster, node: &str, point: &str, words: &[&str]) -> Result<()> {
+/// Runs a command that starts a daemon, which crashes at `point`.
+fn crash_at(cluster: &Cluster, node: &str, point: &str, args: &[&str]) -> Result<()> {
     let (at, state) = (format!("RSWARM_DIES_AT={point}"), cluster.state(node).display().to_string());
     let before = ["env", &at, "rswarm"];
-    let ran = cluster.lab.node(node).exec(&[&before[..], words, &["--state-dir", &state]].concat())?;
-    ensure!(ran.code != 0, "{point} was not reached: {}", ran.stdout);
-    eventually(&format!("the daemon has ended at {point}"), 10, || Ok(daemons(cluster, node)?.is_empty()))?;
+    let result = cluster.lab.node(node).exec(&[&before[..], args, &["--state-dir", &state]].concat())?;
+    ensure!(result.code != 0, "{point} was not reached: {}", result.stdout);
+    eventually(&format!("the daemon has exited at {point}"), 10, || Ok(daemons(cluster, node)?.is_empty()))?;
     Ok(())
 }
 
-/// Repeats the command with a daemon that does not end.
-fn again(cluster: &Cluster, node: &str, point: &str, words: &[&str]) -> Result<()> {
+/// Retries the command with a daemon that does not crash.
+fn retry(cluster: &Cluster, node: &str, point: &str, args: &[&str]) -> Result<()> {
     let state = cluster.state(node).display().to_string();
-    let ran = cluster.rswarm(node, &[words, &["--state-dir", &state]].concat())?;
+    let result = cluster.rswarm(node, &[args, &["--state-dir", &state]].concat())?;
     // Either the first attempt had no effect, and this one succeeds, or its membership exists, and is found.
-    let kept = ["init.saved", "join.saved", "identity.named", "identity.durable"].contains(&point);
-    let fits = if kept { ran.stderr.contains("already part of a cluster") } else { ran.code == 0 };
-    ensure!(fits, "after {point}: {} {}", ran.stdout, ran.stderr);
+    let is_persisted = ["init.saved", "join.saved", "identity.named", "identity.durable"].contains(&point);
+    let is_expected =
+        if is_persisted { result.stderr.contains("already part of a cluster") } else { result.code == 0 };
+    ensure!(is_expected, "after {point}: {} {}", result.stdout, result.stderr);
     ensure!(!cluster.state(node).join("identity.tmp").exists(), "{point} left something behind");
     Ok(())
 }
 
 #[test]
-fn a_daemon_may_end_at_any_step_of_init_or_of_a_renewal_and_the_next_goes_on() {
+fn a_daemon_recovers_from_a_crash_at_any_step_of_init_or_renewal() {
     bare_machines("died-init", 1, |cluster| {
         let address = cluster.address("n1")?.to_string();
         let init = ["init", "--advertise-addr", &address];
-        let written = |point: &str| {
-            eventually(&format!("it takes writes after {point}"), 20, || {
+        let wait_for_write = |point: &str| {
+            eventually(&format!("n1 accepts writes after {point}"), 20, || {
                 cluster.write("n1", point).map(|()| true)
             })
         };
-        for point in ["init.claimed", "init.founded", "init.saved"].iter().chain(&WRITING) {
-            dies(cluster, "n1", point, &init)?;
-            again(cluster, "n1", point, &init)?;
-            written(&point.replace('.', "-"))?;
-            if *point != WRITING[4] {
+        for point in ["init.claimed", "init.founded", "init.saved"].iter().chain(&IDENTITY_CRASH_POINTS) {
+            crash_at(cluster, "n1", point, &init)?;
+            retry(cluster, "n1", point, &init)?;
+            wait_for_write(&point.replace('.', "-"))?;
+            if *point != IDENTITY_CRASH_POINTS[4] {
                 cluster.ok("n1", &["leave", "--force"])?;
             }
             stop_daemon(cluster, "n1")?;
         }
-        let known = || -> Result<String> {
+        let certificate = || -> Result<String> {
             let text = std::fs::read_to_string(cluster.state("n1").join("identity.json"))?;
             let identity: serde_json::Value = serde_json::from_str(&text)?;
             Ok(identity["cert_pem"].as_str().context("it has a certificate")?.to_owned())
         };
-        let before = known()?;
-        // The daemon starts with the identity on disk, renews it, and ends.
-        dies(cluster, "n1", "renewal.issued", &init)?;
-        ensure!(known()? == before, "the old certificate is there");
-        dies(cluster, "n1", "renewal.saved", &init)?;
-        ensure!(known()? != before, "the new one is there");
-        again(cluster, "n1", "init.saved", &init)?;
-        written("renewed")?;
+        let before = certificate()?;
+        // The daemon starts with the identity on disk, renews it, and crashes.
+        crash_at(cluster, "n1", "renewal.issued", &init)?;
+        ensure!(certificate()? == before, "the old certificate is there");
+        crash_at(cluster, "n1", "renewal.saved", &init)?;
+        ensure!(certificate()? != before, "the new one is there");
+        retry(cluster, "n1", "init.saved", &init)?;
+        wait_for_write("renewed")?;
         stop_daemon(cluster, "n1")
     });
 }
 
 #[test]
-fn a_daemon_may_end_at_any_step_of_a_join_and_the_next_goes_on() {
+fn a_daemon_recovers_from_a_crash_at_any_step_of_a_join() {
     bare_machines("died-join", 2, |cluster| {
         let state = cluster.state("n1").display().to_string();
         let first = cluster.address("n1")?.to_string();
@@ -82,8 +85,8 @@ fn a_daemon_may_end_at_any_step_of_a_join_and_the_next_goes_on() {
         let token = cluster.ok("n1", &["join-token", "-q", "worker"])?;
         let join = ["join", "--token", token.trim(), &first];
         for point in ["join.issued", "join.claimed", "identity.synced", "identity.named", "join.saved"] {
-            dies(cluster, "n2", point, &join)?;
-            again(cluster, "n2", point, &join)?;
+            crash_at(cluster, "n2", point, &join)?;
+            retry(cluster, "n2", point, &join)?;
             eventually(&format!("n2 is ready after {point}"), 20, || {
                 let nodes = cluster.ok("n1", &["node", "ls", "--format", "{{.Hostname}} {{.Status}}"])?;
                 Ok(nodes.lines().any(|line| line == "n2 Ready"))
@@ -96,7 +99,7 @@ fn a_daemon_may_end_at_any_step_of_a_join_and_the_next_goes_on() {
 }
 
 #[test]
-fn a_leader_whose_disk_is_full_hands_over_and_writes_and_containers_go_on() {
+fn a_leader_with_a_full_disk_steps_down_while_writes_and_containers_continue() {
     bare_machines("full-disk", 3, |cluster| {
         let nodes = ["n1", "n2", "n3"];
         let first = cluster.address("n1")?.to_string();
@@ -109,9 +112,9 @@ fn a_leader_whose_disk_is_full_hands_over_and_writes_and_containers_go_on() {
             cluster.ok(node, &["join", "--token", token.trim(), &first, "--state-dir", state])?;
         }
         cluster.create("n1", "web", &["--replicas", "3"])?;
-        let before = cluster.runs("n1", "web", 3, 20)?;
+        let before = cluster.wait_for_replicas("n1", "web", 3, 20)?;
         let processes = before.iter().map(|task| container(&task.id)).collect::<Result<Vec<_>>>()?;
-        // The founder leads, unless a machine that was busy with the first images has lost the leadership.
+        // The bootstrap node is the leader, unless it lost the leadership while it was busy with the first images.
         let mut others = Vec::new();
         eventually("n1 leads", 30, || {
             let leader = cluster.leader("n1")?;
@@ -130,7 +133,7 @@ fn a_leader_whose_disk_is_full_hands_over_and_writes_and_containers_go_on() {
         let daemon = daemons(cluster, "n1")?;
 
         shell(&format!("dd if=/dev/zero of={}/ballast bs=64k", state[0]))?;
-        // The log always has a spare segment. That one is written full, with large entries.
+        // The log always has a spare segment. Fill it with large entries.
         let large =
             ["A", "B", "C", "D", "E", "F", "G", "H"].map(|name| format!("{name}={}", "x".repeat(100_000)));
         for number in 0..60 {
@@ -138,31 +141,34 @@ fn a_leader_whose_disk_is_full_hands_over_and_writes_and_containers_go_on() {
                 break;
             }
             let number = format!("number={number}");
-            let mut words = vec!["service", "update", "--detach", "--label-add", &number];
-            words.extend(large.iter().flat_map(|large| ["--label-add", large.as_str()]));
-            words.push("web");
-            cluster.ok("n1", &words)?;
+            let mut args = vec!["service", "update", "--detach", "--label-add", &number];
+            args.extend(large.iter().flat_map(|large| ["--label-add", large.as_str()]));
+            args.push("web");
+            cluster.ok("n1", &args)?;
         }
-        eventually("another leads", 20, || Ok(cluster.leader("n2")? != "n1"))?;
+        eventually("another manager leads", 20, || Ok(cluster.leader("n2")? != "n1"))?;
         for node in nodes {
             cluster.write(node, &format!("by-{node}"))?;
         }
         let status = cluster.ok("n2", &["status"])?;
-        ensure!(status.contains("n1") && status.contains("no room"), "it names who has none: {status}");
+        ensure!(
+            status.contains("n1") && status.contains("no room"),
+            "the status must name the full node: {status}"
+        );
         let status = cluster.ok("n1", &["status"])?;
         ensure!(status.contains("no room for its log") && status.contains(&state[0]), "{status}");
-        let after = cluster.runs("n2", "web", 3, 20)?;
+        let after = cluster.wait_for_replicas("n2", "web", 3, 20)?;
         let same = before.iter().all(|task| after.iter().any(|now| now.id == task.id));
         let alive =
             before.iter().zip(&processes).all(|(task, pid)| container(&task.id).is_ok_and(|now| now == *pid));
-        ensure!(same && alive, "containers go on: {}", told(&after));
+        ensure!(same && alive, "containers must keep running: {}", describe_tasks(&after));
         ensure!(
             daemon.iter().all(|pid| daemons(cluster, "n1").is_ok_and(|now| now.contains(pid))),
-            "so do daemons"
+            "daemons must keep running"
         );
 
         shell(&format!("rm {}/ballast", state[0]))?.ok()?;
-        eventually("n1 has room again and all that was written", 30, || {
+        eventually("n1 has disk space again and has caught up", 30, || {
             let status = cluster.ok("n1", &["status"])?;
             ensure!(!status.contains("no room"), "{status}");
             let stale = cluster.ok("n1", &["--stale", "service", "ls", "--format", "{{.Name}}"])?;
@@ -179,16 +185,16 @@ fn a_leader_whose_disk_is_full_hands_over_and_writes_and_containers_go_on() {
 #[test]
 fn stale_reads_work_without_a_quorum_and_show_their_age() {
     cluster::scenario("stale", 3, 3, |cluster| {
-        let make = |name: &str| {
-            let words = ["service", "create", "--detach", "--name", name, "--replicas", "0", "rswarm/demo"];
-            cluster.ok("n1", &words)
+        let create = |name: &str| {
+            let args = ["service", "create", "--detach", "--name", name, "--replicas", "0", "rswarm/demo"];
+            cluster.ok("n1", &args)
         };
-        make("before")?;
+        create("before")?;
         let fresh = cluster.rswarm("n3", &["service", "ls"])?;
         ensure!(fresh.code == 0 && fresh.stderr.is_empty(), "{}", fresh.stderr);
         for node in ["n1", "n2", "n3"] {
-            // The answer comes from this manager itself, and includes every acknowledged write.
-            make(&format!("seen-by-{node}"))?;
+            // The response comes from this manager itself, and includes every acknowledged write.
+            create(&format!("seen-by-{node}"))?;
             ensure!(cluster.services(node)?.contains(&format!("seen-by-{node}")), "{node} is behind");
         }
         let ages = |node: &str| -> Result<(u64, u64)> {
@@ -204,7 +210,7 @@ fn stale_reads_work_without_a_quorum_and_show_their_age() {
         for node in ["n1", "n2"] {
             cluster.lab.kill(node)?;
         }
-        eventually("nothing is read by default", 20, || {
+        eventually("default reads fail", 20, || {
             let rejected = cluster.rejected("n3", &["service", "ls"])?;
             Ok(rejected.contains("no leader"))
         })?;
@@ -213,26 +219,26 @@ fn stale_reads_work_without_a_quorum_and_show_their_age() {
         ensure!(stale.stderr.contains("Stale:") && stale.stderr.contains(" s ago"), "{}", stale.stderr);
         let (later, staleness) = ages("n3")?;
         ensure!(later >= index && staleness > 1000, "{later}, {staleness} ms");
-        for words in [
+        for args in [
             &["node", "ls"][..],
             &["node", "ps", "self"],
             &["service", "inspect", "before"],
             &["network", "ls"],
             &["stack", "ls"],
         ] {
-            cluster.ok("n3", &[&["--stale"], words].concat())?;
+            cluster.ok("n3", &[&["--stale"], args].concat())?;
         }
         cluster.rejects("n3", &["--stale", "service", "rm", "before"], "--stale only applies to")?;
         Ok(())
     });
 }
 
-/// A proxy between a command and its daemon. It drops the answers on the second connection (by the first, the
-/// command only checks that there is a daemon), and closes it once `heard` returns.
-fn swallow_an_answer(
+/// A proxy between the CLI and its daemon. It drops the responses on the second connection (the first only checks that
+/// there is a daemon), and closes it once `wait_until_applied` returns.
+fn drop_one_response(
     listener: UnixListener,
     daemon: PathBuf,
-    heard: impl FnOnce() -> Result<()>,
+    wait_until_applied: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
     let copy = |mut from: UnixStream, mut to: UnixStream| {
         thread::spawn(move || {
@@ -240,14 +246,14 @@ fn swallow_an_answer(
             let _ = to.shutdown(Shutdown::Both);
         })
     };
-    let mut heard = Some(heard);
+    let mut wait_until_applied = Some(wait_until_applied);
     for number in 0..3 {
         let (command, _) = listener.accept()?;
         let real = UnixStream::connect(&daemon)?;
         copy(command.try_clone()?, real.try_clone()?);
-        match heard.take_if(|_| number == 1) {
-            Some(heard) => {
-                heard()?;
+        match wait_until_applied.take_if(|_| number == 1) {
+            Some(wait_until_applied) => {
+                wait_until_applied()?;
                 command.shutdown(Shutdown::Both)?;
                 real.shutdown(Shutdown::Both)?;
             }
@@ -258,32 +264,32 @@ fn swallow_an_answer(
 }
 
 #[test]
-fn a_command_is_carried_out_once_if_its_answer_is_lost() {
+fn a_command_is_applied_once_if_its_response_is_lost() {
     cluster::scenario("lost-answer", 1, 1, |cluster| {
         let pid = daemons(cluster, "n1")?.into_iter().next().context("it has a daemon")?;
         let daemon = PathBuf::from(format!("/proc/{pid}/root/run/rswarm/rswarm.sock"));
         let dir = tempfile::tempdir()?;
         let socket = dir.path().join("between");
         let listener = UnixListener::bind(&socket)?;
-        let ran = thread::scope(|scope| {
-            let swallowing = scope.spawn(|| {
-                swallow_an_answer(listener, daemon, || {
-                    let made = || Ok(cluster.services("n1")? == ["web"]);
-                    eventually("the cluster has done what was asked", 20, made).map(drop)
+        let result = thread::scope(|scope| {
+            let proxy = scope.spawn(|| {
+                drop_one_response(listener, daemon, || {
+                    let is_created = || Ok(cluster.services("n1")? == ["web"]);
+                    eventually("the service exists", 20, is_created).map(drop)
                 })
             });
-            let words =
+            let args =
                 ["service", "create", "--detach", "-q", "--name", "web", "--replicas", "0", "rswarm/demo"];
-            let ran = Command::new(cluster::program()).arg("--socket").arg(&socket).args(words).output();
-            // These connections end the proxy's wait for connections that do not come.
+            let result = Command::new(cluster::binary()).arg("--socket").arg(&socket).args(args).output();
+            // Unblock the proxy if it is still waiting in `accept`.
             let _ = (0..3).try_for_each(|_| UnixStream::connect(&socket).map(drop));
-            swallowing.join().expect("it does not panic").map(|()| ran)
+            proxy.join().expect("the thread does not panic").map(|()| result)
         })??;
         // Without a request id, the repeated request would fail because the service exists.
-        ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
-        let output = String::from_utf8_lossy(&ran.stdout).trim().to_owned();
-        let known = cluster.ok("n1", &["service", "ls", "-q"])?;
-        ensure!(known.trim() == output, "{output} was answered, {known} is there");
+        ensure!(result.status.success(), "{}", String::from_utf8_lossy(&result.stderr));
+        let output = String::from_utf8_lossy(&result.stdout).trim().to_owned();
+        let listed = cluster.ok("n1", &["service", "ls", "-q"])?;
+        ensure!(listed.trim() == output, "the command printed {output}, but the service is {listed}");
         Ok(())
     });
 }

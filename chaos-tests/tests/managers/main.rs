@@ -1,10 +1,10 @@
-//! Clusters of real daemons whose managers are lost, end at any step, and find one another again.
+//! Clusters of real daemons whose managers are lost, crash and reconnect.
 //!
-//! Needs root; skipped without it. `.ci/test` can run this program beside `machines`.
+//! Needs root; skipped without it. `.ci/test` can run this binary in parallel with `machines`.
 
 mod backup;
 #[path = "../machines/cluster.rs"]
-#[allow(dead_code, reason = "shared with other stories, which use other parts of it")]
+#[allow(dead_code, reason = "shared with other tests, which use other parts of it")]
 mod cluster;
 mod crashes;
 mod quorum;

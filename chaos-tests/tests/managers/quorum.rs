@@ -8,18 +8,18 @@ use crate::cluster::{self, Cluster, container, eventually, scenario};
 use anyhow::{Context, Result, ensure};
 
 /// Whether a node's status reports all managers as reachable.
-fn whole(cluster: &Cluster, node: &str, managers: usize) -> Result<bool> {
+fn all_managers_reachable(cluster: &Cluster, node: &str, managers: usize) -> Result<bool> {
     let status = cluster.ok(node, &["status"])?;
     ensure!(status.contains(&format!("{managers} of {managers} managers")), "{status}");
     Ok(true)
 }
 
 #[test]
-fn a_survivor_goes_on_alone_and_the_old_managers_rejoin_it() {
+fn a_survivor_forces_a_new_cluster_and_the_old_managers_rejoin_it() {
     scenario("forced", 4, 3, |cluster| {
         cluster.ok("n1", &["node", "update", "--availability", "drain", "n4"])?;
         cluster.create("n1", "web", &["--replicas", "3"])?;
-        let before = cluster.runs("n1", "web", 3, 20)?;
+        let before = cluster.wait_for_replicas("n1", "web", 3, 20)?;
         let own = before.iter().find(|task| task.node == "n1").context("one runs on n1")?;
         let process = container(&own.id)?;
         cluster.rejects("n1", &["init", "--force-new-cluster"], "has a leader")?;
@@ -27,7 +27,7 @@ fn a_survivor_goes_on_alone_and_the_old_managers_rejoin_it() {
         for node in ["n2", "n3"] {
             cluster.lab.kill(node)?;
         }
-        eventually("the last one says who is missing and what to type", 20, || {
+        eventually("the survivor reports the missing managers and the fix", 20, || {
             let status = cluster.ok("n1", &["status"])?;
             for message in ["LOST", "1 of 3 managers", "manager n2 (", "manager n3 (", "--force-new-cluster"]
             {
@@ -35,7 +35,7 @@ fn a_survivor_goes_on_alone_and_the_old_managers_rejoin_it() {
             }
             Ok(true)
         })?;
-        eventually("so does a worker", 20, || {
+        eventually("a worker reports the missing managers", 20, || {
             let status = cluster.ok("n4", &["status"])?;
             let missing = ["n2", "n3"].map(|node| cluster.address(node));
             for address in missing {
@@ -48,10 +48,10 @@ fn a_survivor_goes_on_alone_and_the_old_managers_rejoin_it() {
         let output = cluster.ok("n1", &["init", "--force-new-cluster"])?;
         ensure!(output.contains("epoch 2") && output.contains("rswarm rejoin"), "{output}");
         cluster.write("n1", "after")?;
-        ensure!(container(&own.id)? == process, "what ran on the survivor runs on");
+        ensure!(container(&own.id)? == process, "the survivor's container must keep running");
         eventually("the tasks of the lost nodes run on the survivor", 30, || {
-            let now = cluster.runs("n1", "web", 3, 1)?;
-            ensure!(now.iter().all(|task| task.node == "n1"), "{}", cluster::told(&now));
+            let now = cluster.wait_for_replicas("n1", "web", 3, 1)?;
+            ensure!(now.iter().all(|task| task.node == "n1"), "{}", cluster::describe_tasks(&now));
             Ok(now.iter().any(|task| task.id == own.id))
         })?;
 
@@ -79,17 +79,19 @@ fn a_survivor_goes_on_alone_and_the_old_managers_rejoin_it() {
         for (node, managers) in [("n2", 2), ("n3", 3)] {
             let output = cluster.ok(node, &["rejoin"])?;
             ensure!(output.contains("as a manager"), "{output}");
-            eventually(&format!("{managers} managers vote"), 20, || whole(cluster, "n1", managers))?;
+            eventually(&format!("{managers} managers vote"), 20, || {
+                all_managers_reachable(cluster, "n1", managers)
+            })?;
         }
         cluster.rejects("n3", &["rejoin"], "already")?;
 
         // The managers that have rejoined are full members.
         cluster.lab.kill("n1")?;
-        eventually("the two that rejoined take a write", 20, || {
+        eventually("the two that rejoined accept a write", 20, || {
             cluster.write("n2", "without-n1").map(|()| true)
         })?;
         ensure!(cluster.services("n3")? == ["after", "web", "without-n1"], "nothing was lost");
-        cluster.runs("n2", "web", 3, 30)?;
+        cluster.wait_for_replicas("n2", "web", 3, 30)?;
         Ok(())
     });
 }
@@ -98,30 +100,34 @@ fn a_survivor_goes_on_alone_and_the_old_managers_rejoin_it() {
 fn a_worker_leaves_a_leader_that_has_lost_the_other_managers() {
     scenario("forsaken", 4, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "1", "--constraint", "node.hostname==n4"])?;
-        let before = cluster.runs("n1", "web", 1, 20)?;
+        let before = cluster.wait_for_replicas("n1", "web", 1, 20)?;
         let process = container(&before[0].id)?;
         let leader = cluster.leader("n1")?;
         let others = ["n1", "n2", "n3"].into_iter().filter(|node| *node != leader).collect::<Vec<_>>();
-        let leads = |node: &str| cluster.ok(node, &["status", "--format", "{{.LeaderID}}"]);
-        let former = leads("n4")?;
+        let leader_id = |node: &str| cluster.ok(node, &["status", "--format", "{{.LeaderID}}"]);
+        let former = leader_id("n4")?;
         for other in &others {
             cluster.lab.cut(&leader, other)?;
             cluster.lab.cut(other, &leader)?;
         }
-        eventually("another leads, and the worker is with it", 20, || {
-            let next = leads(others[0])?;
+        eventually("the worker follows a new leader", 20, || {
+            let next = leader_id(others[0])?;
             ensure!(
-                !next.is_empty() && next != former && next == leads(others[1])?,
+                !next.is_empty() && next != former && next == leader_id(others[1])?,
                 "there is no next leader yet"
             );
-            ensure!(leads("n4")? == next, "the worker is not with it");
+            ensure!(leader_id("n4")? == next, "the worker does not follow the new leader");
             Ok(true)
         })?;
         cluster.write(others[0], "meanwhile")?;
-        let now = cluster.runs(others[0], "web", 1, 1)?;
-        ensure!(now[0].id == before[0].id && container(&now[0].id)? == process, "{}", cluster::told(&now));
+        let now = cluster.wait_for_replicas(others[0], "web", 1, 1)?;
+        ensure!(
+            now[0].id == before[0].id && container(&now[0].id)? == process,
+            "{}",
+            cluster::describe_tasks(&now)
+        );
         cluster.lab.heal()?;
-        eventually("all three vote together", 20, || whole(cluster, &leader, 3))?;
+        eventually("all three vote together", 20, || all_managers_reachable(cluster, &leader, 3))?;
         Ok(())
     });
 }
@@ -137,17 +143,17 @@ fn flip_a_bit(raft: &Path) -> Result<()> {
 }
 
 #[test]
-fn a_manager_with_a_damaged_or_wiped_log_is_made_whole_by_the_others() {
+fn a_manager_with_a_corrupt_or_missing_log_recovers_from_its_peers() {
     scenario("damaged", 3, 3, |cluster| {
         cluster.create("n1", "web", &["--replicas", "3"])?;
-        let before = cluster.runs("n1", "web", 3, 20)?;
+        let before = cluster.wait_for_replicas("n1", "web", 3, 20)?;
         let leader = cluster.leader("n1")?;
         let victim = ["n1", "n2", "n3"].into_iter().find(|node| *node != leader).context("a follower")?;
         let own = before.iter().find(|task| task.node == victim).context("one runs there")?;
         let process = container(&own.id)?;
         let raft = cluster.state(victim).join("raft");
 
-        for (how, service) in [("is corrupt", "damaged"), ("is missing", "gone")] {
+        for (expected_log, service) in [("is corrupt", "damaged"), ("is missing", "gone")] {
             let member_id = fs::read_to_string(cluster.state(victim).join("raft.seat"))?;
             cluster.lab.daemon_kill(victim)?;
             match service {
@@ -155,15 +161,16 @@ fn a_manager_with_a_damaged_or_wiped_log_is_made_whole_by_the_others() {
                 _ => fs::remove_dir_all(&raft)?,
             }
             cluster.lab.daemon_start(victim)?;
-            eventually(&format!("{victim} has another seat and its vote"), 40, || {
+            eventually(&format!("{victim} votes with a new Raft member ID"), 40, || {
                 let now = fs::read_to_string(cluster.state(victim).join("raft.seat"))?;
-                ensure!(now != member_id, "it still has the seat {member_id}");
-                Ok(whole(cluster, victim, 3)? && whole(cluster, &leader, 3)?)
+                ensure!(now != member_id, "the Raft member ID is still {member_id}");
+                Ok(all_managers_reachable(cluster, victim, 3)?
+                    && all_managers_reachable(cluster, &leader, 3)?)
             })?;
             let log = fs::read_to_string(cluster.lab.node(victim).log())?;
-            ensure!(log.contains(how), "its log says what happened: {how}");
+            ensure!(log.contains(expected_log), "missing from the daemon's log: {expected_log}");
             cluster.write(victim, service)?;
-            ensure!(container(&own.id)? == process, "its container was let alone");
+            ensure!(container(&own.id)? == process, "its container was left running");
         }
         Ok(())
     });

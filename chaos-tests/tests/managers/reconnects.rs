@@ -1,5 +1,5 @@
-//! That managers find one another again: after a rotation of the root certificate and restarts, after months without
-//! power, and when their addresses change. Each is harmless by itself; what counts is the next loss.
+//! Managers reconnect after a root CA rotation and restarts, after months without power, and when their addresses
+//! change. A broken connection shows only when the next manager is lost.
 //!
 //! Needs root; skipped without it.
 
@@ -12,27 +12,26 @@ use std::path::Path;
 
 const DAY_MS: i64 = 86_400_000;
 
-/// Waits until a write is answered in time. Each attempt has a name of its own: one that was given up may still be carried
-/// out.
-fn writes_go_on(cluster: &Cluster, node: &str, name: &str) -> Result<()> {
+/// Waits until a write succeeds in time. Each attempt uses a new name, because one that timed out may still be applied.
+fn wait_for_write(cluster: &Cluster, node: &str, name: &str) -> Result<()> {
     let mut attempts = 0..;
-    eventually(&format!("{node} takes writes ({name})"), 30, || {
+    eventually(&format!("{node} accepts writes ({name})"), 30, || {
         let attempt = attempts.next().unwrap_or(0);
         cluster.write(node, &format!("{name}-{attempt}")).map(|()| true)
     })
     .map(drop)
 }
 
-/// Any one manager may be lost, and writes go on: each in turn.
-fn each_may_be_lost(cluster: &Cluster, managers: &[&str]) -> Result<()> {
+/// Kills each manager in turn, and checks that writes continue.
+fn kill_each_in_turn(cluster: &Cluster, managers: &[&str]) -> Result<()> {
     for lost in managers {
-        let left = managers.iter().find(|node| *node != lost).context("there is another manager")?;
+        let survivor = managers.iter().find(|node| *node != lost).context("there is another manager")?;
         cluster.lab.kill(lost)?;
-        writes_go_on(cluster, left, &format!("without-{lost}"))?;
+        wait_for_write(cluster, survivor, &format!("without-{lost}"))?;
         cluster.lab.start(lost)?;
         eventually(&format!("{lost} is back"), 20, || {
-            Ok(cluster.of_node(left, lost, "Status")? == "Ready"
-                && cluster.of_node(left, lost, "ManagerStatus")? != "Unreachable")
+            Ok(cluster.node_column(survivor, lost, "Status")? == "Ready"
+                && cluster.node_column(survivor, lost, "ManagerStatus")? != "Unreachable")
         })?;
     }
     Ok(())
@@ -45,12 +44,12 @@ fn after_a_rotation_and_restarts_any_manager_may_be_lost() {
         for node in ["n2", "n3"] {
             cluster.lab.daemon_stop(node)?;
             cluster.lab.daemon_start(node)?;
-            eventually(&format!("{node} takes part"), 20, || {
-                Ok(cluster.of_node("n1", node, "ManagerStatus")? != "Unreachable")
+            eventually(&format!("{node} is reachable"), 20, || {
+                Ok(cluster.node_column("n1", node, "ManagerStatus")? != "Unreachable")
             })?;
         }
-        // The founder is the one that has not been restarted since `init`.
-        each_may_be_lost(cluster, &["n3", "n2", "n1"])
+        // Only the bootstrap node has not been restarted since `init`.
+        kill_each_in_turn(cluster, &["n3", "n2", "n1"])
     });
 }
 
@@ -66,19 +65,19 @@ fn a_cluster_comes_back_by_itself_after_a_hundred_days_without_power() {
         for node in nodes {
             cluster.lab.set_clock(node, 100 * DAY_MS)?;
         }
-        // The worker sleeps on for a while.
+        // The worker stays off for now.
         for node in &nodes[..3] {
             cluster.lab.start(node)?;
         }
-        writes_go_on(cluster, "n1", "spring")?;
-        cluster.runs("n1", "web", 2, 30)?;
-        cluster.answers(&["n1", "n2", "n3"], 8080, 20)?;
+        wait_for_write(cluster, "n1", "spring")?;
+        cluster.wait_for_replicas("n1", "web", 2, 30)?;
+        cluster.wait_for_port(&["n1", "n2", "n3"], 8080, 20)?;
         cluster.lab.start("n4")?;
-        eventually("a worker whose certificate ended while others went on is back", 30, || {
-            Ok(cluster.of_node("n1", "n4", "Status")? == "Ready")
+        eventually("a worker whose certificate has expired is back", 30, || {
+            Ok(cluster.node_column("n1", "n4", "Status")? == "Ready")
         })?;
-        cluster.answers(&["n4"], 8080, 20)?;
-        each_may_be_lost(cluster, &["n1", "n2", "n3"])
+        cluster.wait_for_port(&["n4"], 8080, 20)?;
+        kill_each_in_turn(cluster, &["n1", "n2", "n3"])
     });
 }
 
@@ -89,9 +88,9 @@ fn a_single_machine_comes_back_by_itself_after_a_year() {
         cluster.lab.kill("n1")?;
         cluster.lab.set_clock("n1", 365 * DAY_MS)?;
         cluster.lab.start("n1")?;
-        cluster.answers(&["n1"], 8080, 30)?;
-        eventually("it is ready", 10, || Ok(cluster.of_node("n1", "n1", "Status")? == "Ready"))?;
-        writes_go_on(cluster, "n1", "next")
+        cluster.wait_for_port(&["n1"], 8080, 30)?;
+        eventually("n1 is ready", 10, || Ok(cluster.node_column("n1", "n1", "Status")? == "Ready"))?;
+        wait_for_write(cluster, "n1", "next")
     });
 }
 
@@ -105,11 +104,11 @@ fn readdress(cluster: &Cluster, node: &str, to: Ipv4Addr) -> Result<()> {
         Ok(Links::open(&Netns::open(Path::new(&format!("/proc/{pid}/ns/net")))?)?)
     };
     let nodes = record["nodes"].as_array().context("the lab has nodes")?;
-    let own = nodes.iter().find(|known| known["name"] == node).context("the lab has the node")?;
+    let own = nodes.iter().find(|entry| entry["name"] == node).context("the lab has the node")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let switch = links_of(&record["switch"])?;
-        // The switch's own way there, and that of each node's packets.
+        // Add the route to the switch's main table and to each node's table.
         for table in std::iter::once(None).chain((1..=8).map(|number| Some(1000 + number))) {
             switch.ensure_route(&Route { table, ..Route::direct(to.into(), 32, node) }).await?;
         }
@@ -121,39 +120,42 @@ fn readdress(cluster: &Cluster, node: &str, to: Ipv4Addr) -> Result<()> {
 }
 
 #[test]
-fn a_manager_that_gets_another_address_goes_on_as_one() {
+fn a_manager_remains_a_manager_after_its_address_changes() {
     scenario("moved", 3, 3, |cluster| {
-        let new = |node: &str| -> Result<Ipv4Addr> {
+        let new_address = |node: &str| -> Result<Ipv4Addr> {
             let [a, b, c, d] = cluster.address(node)?.octets();
             Ok(Ipv4Addr::new(a, b, c, d + 40))
         };
         cluster.create("n1", "web", &["--constraint", "node.hostname==n3"])?;
-        readdress(cluster, "n3", new("n3")?)?;
+        readdress(cluster, "n3", new_address("n3")?)?;
         eventually("the cluster knows where n3 is", 30, || {
-            let known = cluster.inspect("n1", "node", "n3")?;
-            Ok(known["Status"]["Addr"] == new("n3")?.to_string())
+            let inspected = cluster.inspect("n1", "node", "n3")?;
+            Ok(inspected["Status"]["Addr"] == new_address("n3")?.to_string())
         })?;
-        eventually("its tasks can be asked", 10, || cluster.ok("n1", &["logs", "web"]).map(|_| true))?;
+        eventually("the logs of n3's tasks are readable", 10, || {
+            cluster.ok("n1", &["logs", "web"]).map(|_| true)
+        })?;
         cluster.ok("n1", &["exec", "web.1", "/rswarm", "--version"])?;
         cluster.lab.kill("n2")?;
-        writes_go_on(cluster, "n1", "after")
+        wait_for_write(cluster, "n1", "after")
     });
 }
 
 #[test]
-fn managers_that_all_get_other_addresses_find_one_another_by_one_command_each() {
+fn managers_reconnect_with_rejoin_after_all_their_addresses_change() {
     scenario("removal", 4, 3, |cluster| {
-        let new = |node: &str| -> Result<Ipv4Addr> {
+        let new_address = |node: &str| -> Result<Ipv4Addr> {
             let [a, b, c, d] = cluster.address(node)?.octets();
             Ok(Ipv4Addr::new(a, b, c, d + 40))
         };
         cluster.create("n1", "web", &["--replicas", "2", "--publish", "8080:80"])?;
         let managers = ["n1", "n2", "n3"];
         for node in managers {
-            readdress(cluster, node, new(node)?)?;
+            readdress(cluster, node, new_address(node)?)?;
         }
-        // Each is told where the next one is, the worker where the first is.
-        let rejoin = |(node, other)| cluster.ok(node, &["rejoin", &new(other)?.to_string()]).map(drop);
+        // Each manager gets the address of the next, and the worker that of the first.
+        let rejoin =
+            |(node, other)| cluster.ok(node, &["rejoin", &new_address(other)?.to_string()]).map(drop);
         let mut early = Vec::new();
         for pair in [("n1", "n2"), ("n2", "n3"), ("n3", "n1"), ("n4", "n1")] {
             // On a busy machine the command may give up before enough managers have found one another.
@@ -161,18 +163,18 @@ fn managers_that_all_get_other_addresses_find_one_another_by_one_command_each() 
         }
         early.into_iter().try_for_each(rejoin)?;
         eventually("the cluster knows where its managers are", 30, || {
-            let known = |node| -> Result<bool> {
+            let has_moved = |node| -> Result<bool> {
                 let inspected = cluster.inspect("n1", "node", node)?;
-                let is_there = inspected["Status"]["Addr"] == new(node)?.to_string();
-                Ok(is_there && cluster.of_node("n1", node, "Status")? == "Ready")
+                let is_there = inspected["Status"]["Addr"] == new_address(node)?.to_string();
+                Ok(is_there && cluster.node_column("n1", node, "Status")? == "Ready")
             };
-            Ok(known("n1")?
-                && known("n2")?
-                && known("n3")?
-                && cluster.of_node("n1", "n4", "Status")? == "Ready")
+            Ok(has_moved("n1")?
+                && has_moved("n2")?
+                && has_moved("n3")?
+                && cluster.node_column("n1", "n4", "Status")? == "Ready")
         })?;
-        // A machine of the lab that is switched on again has its first address.
+        // A lab node gets its original address back when it is powered on again.
         cluster.lab.kill("n1")?;
-        writes_go_on(cluster, "n2", "after")
+        wait_for_write(cluster, "n2", "after")
     });
 }

@@ -1,4 +1,4 @@
-//! Five shapes of Compose projects with PostgreSQL, Redis and nginx keep their data through a change, a rollback, `down`
+//! Five kinds of Compose projects with PostgreSQL, Redis and nginx keep their data through a change, a rollback, `down`
 //! and `up`, and the loss of a node.
 
 use std::fs;
@@ -7,12 +7,12 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 
-use crate::cluster::{Cluster, daemons, eventually, get, inside, scenario};
-use crate::packages::{self, DATA, packaged};
+use crate::cluster::{Cluster, daemons, eventually, get, in_netns, scenario};
+use crate::packages::{self, DATA_DIR, package_files};
 use crate::{IMAGE, PACKAGES, TOOLS};
 
 /// A project: its files, in which `@V` is the version, and commands for its services.
-struct Shape {
+struct Project {
     name: &'static str,
     files: &'static [(&'static str, &'static str)],
     /// Stores one more item.
@@ -29,8 +29,8 @@ const NGINX: (&str, &str) = (
      root /srv; location = /version { return 200 @V; } } }",
 );
 
-const SHAPES: [Shape; 5] = [
-    Shape {
+const PROJECTS: [Project; 5] = [
+    Project {
         name: "shared",
         files: &[
             NGINX,
@@ -48,7 +48,7 @@ volumes: {pages: }
         count: ("writer", "items=$(curl -sf web/items); echo ${#items}"),
         version: ("writer", "curl -sf web/version"),
     },
-    Shape {
+    Project {
         name: "migrated",
         files: &[(
             "compose.yaml",
@@ -78,7 +78,7 @@ volumes: {data: }
         count: ("app", "psql -Atc 'select count(*) from items'"),
         version: ("app", "psql -Atc \"select $V from (select count(*) from v$V) as migrated\""),
     },
-    Shape {
+    Project {
         name: "configured",
         files: &[
             NGINX,
@@ -94,7 +94,7 @@ services:
         count: ("web", "items=$(curl -sf localhost/items); echo ${#items}"),
         version: ("web", "curl -sf localhost/version"),
     },
-    Shape {
+    Project {
         name: "stored",
         files: &[(
             "compose.yaml",
@@ -111,7 +111,7 @@ services:
         count: ("redis", "redis-cli get items"),
         version: ("redis", "echo $V"),
     },
-    Shape {
+    Project {
         name: "loopback",
         files: &[
             NGINX,
@@ -136,20 +136,20 @@ volumes: {data: }
     },
 ];
 
-impl Shape {
+impl Project {
     fn file(&self, cluster: &Cluster) -> PathBuf {
         cluster.state("n1").join("projects").join(self.name).join("compose.yaml")
     }
 
-    fn compose(&self, cluster: &Cluster, words: &[&str]) -> Result<String> {
-        cluster.ok("n1", &[&["compose", "-f", &self.file(cluster).display().to_string()], words].concat())
+    fn compose(&self, cluster: &Cluster, args: &[&str]) -> Result<String> {
+        cluster.ok("n1", &[&["compose", "-f", &self.file(cluster).display().to_string()], args].concat())
     }
 
     fn up(&self, cluster: &Cluster, version: &str) -> Result<()> {
         for (name, text) in self.files {
             let path = self.file(cluster).with_file_name(name);
             path.parent().map(fs::create_dir_all).transpose()?;
-            fs::write(path, text.replace("@IMAGE", IMAGE).replace("@DATA", DATA).replace("@V", version))?;
+            fs::write(path, text.replace("@IMAGE", IMAGE).replace("@DATA", DATA_DIR).replace("@V", version))?;
         }
         self.compose(cluster, &["up"]).map(drop)
     }
@@ -170,47 +170,47 @@ impl Shape {
     }
 }
 
-/// Does something with all projects at once.
-fn each(act: impl Fn(&Shape) -> Result<()> + Sync) -> Result<()> {
+/// Runs `action` for all projects concurrently.
+fn for_each_project(action: impl Fn(&Project) -> Result<()> + Sync) -> Result<()> {
     std::thread::scope(|scope| {
-        let threads = SHAPES.each_ref().map(|shape| scope.spawn(|| act(shape)));
-        threads.into_iter().try_for_each(|thread| thread.join().expect("it does not panic"))
+        let threads = PROJECTS.each_ref().map(|project| scope.spawn(|| action(project)));
+        threads.into_iter().try_for_each(|thread| thread.join().expect("the thread does not panic"))
     })
 }
 
 #[test]
-fn projects_keep_their_data_through_their_whole_lives() {
+fn projects_keep_their_data_throughout_their_lifecycle() {
     let files =
-        packaged(&PACKAGES, &TOOLS).expect("dpkg works on Debian").expect("the packages are installed");
+        package_files(&PACKAGES, &TOOLS).expect("dpkg works on Debian").expect("the packages are installed");
     scenario("projects", 3, 3, |cluster| {
         let archive = cluster.state("n1").join("programs.tar");
         fs::write(&archive, packages::image(IMAGE, files, &[])?)?;
         cluster.ok("n1", &["image", "load", "--input", &archive.display().to_string()])?;
-        each(|shape| {
-            shape.up(cluster, "1")?;
-            shape.check(cluster, "1", 0)?;
-            shape.up(cluster, "2")?;
-            shape.check(cluster, "2", 1)?;
-            cluster.ok("n1", &["stack", "rollback", shape.name])?;
-            shape.check(cluster, "1", 2)
+        for_each_project(|project| {
+            project.up(cluster, "1")?;
+            project.check(cluster, "1", 0)?;
+            project.up(cluster, "2")?;
+            project.check(cluster, "2", 1)?;
+            cluster.ok("n1", &["stack", "rollback", project.name])?;
+            project.check(cluster, "1", 2)
         })?;
         // As in Compose, `down` leaves an anonymous volume behind.
-        let kept = |shape: &Shape| if shape.name == "configured" { 0 } else { 3 };
-        each(|shape| {
-            shape.compose(cluster, &["down"])?;
-            shape.up(cluster, "3")?;
-            shape.check(cluster, "3", kept(shape))
+        let retained_items = |project: &Project| if project.name == "configured" { 0 } else { 3 };
+        for_each_project(|project| {
+            project.compose(cluster, &["down"])?;
+            project.up(cluster, "3")?;
+            project.check(cluster, "3", retained_items(project))
         })?;
         for (lost, more) in [("n2", 1), ("n3", 2)] {
             cluster.lab.kill(lost)?;
-            eventually("the node is down", 30, || Ok(cluster.of_node("n1", lost, "Status")? == "Down"))?;
+            eventually("the node is down", 30, || Ok(cluster.node_column("n1", lost, "Status")? == "Down"))?;
             cluster.lab.start(lost)?;
-            eventually("the node is back", 30, || Ok(cluster.of_node("n1", lost, "Status")? == "Ready"))?;
-            each(|shape| shape.check(cluster, "3", kept(shape) + more))?;
+            eventually("the node is back", 30, || Ok(cluster.node_column("n1", lost, "Status")? == "Ready"))?;
+            for_each_project(|project| project.check(cluster, "3", retained_items(project) + more))?;
         }
         for node in ["n1", "n2", "n3"] {
             ensure!(
-                inside(daemons(cluster, node)?[0], || get(Ipv4Addr::LOCALHOST, 8080, "/version"))? == "3"
+                in_netns(daemons(cluster, node)?[0], || get(Ipv4Addr::LOCALHOST, 8080, "/version"))? == "3"
             );
             ensure!(get(cluster.address(node)?, 8080, "/version").is_err());
         }

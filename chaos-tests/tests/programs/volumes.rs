@@ -8,7 +8,7 @@ use std::thread;
 use anyhow::{Result, ensure};
 
 use crate::cluster::{Cluster, eventually, scenario};
-use crate::packages::{self, DATA, packaged};
+use crate::packages::{self, DATA_DIR, package_files};
 
 const IMAGE: &str = "debian/postgres:1";
 const PACKAGES: [(&str, &str); 2] = [("postgresql-1*", "postgresql"), ("postgresql-client-1*", "postgresql")];
@@ -32,8 +32,8 @@ services:
     image: {IMAGE}
     user: postgres
     stop_signal: SIGINT
-    command: [dash, -c, "test -s {DATA}/PG_VERSION || initdb -N -D {DATA} --locale=C; exec postgres -D {DATA} -k /tmp"]
-    volumes: ["data:{DATA}"]
+    command: [dash, -c, "test -s {DATA_DIR}/PG_VERSION || initdb -N -D {DATA_DIR} --locale=C; exec postgres -D {DATA_DIR} -k /tmp"]
+    volumes: ["data:{DATA_DIR}"]
     deploy:
       placement: {{constraints: [{constraints}]}}
       restart_policy: {{delay: 1s}}
@@ -49,7 +49,7 @@ volumes:
 
     /// Checks that the database runs on this node and has all rows, and adds one.
     fn check(&self, node: &str) -> Result<()> {
-        let task = self.cluster.runs("n1", "shop_db", 1, 30)?.remove(0);
+        let task = self.cluster.wait_for_replicas("n1", "shop_db", 1, 30)?.remove(0);
         ensure!(task.node == node, "the database runs on {} instead of {node}", task.node);
         eventually("the database accepts queries", 30, || {
             sql(self.cluster, "create table if not exists orders (note text)").map(|_| true)
@@ -61,14 +61,14 @@ volumes:
         Ok(())
     }
 
-    fn under_load(&self, act: impl FnOnce() -> Result<String>) -> Result<()> {
+    fn under_load(&self, action: impl FnOnce() -> Result<String>) -> Result<()> {
         let (is_done, cluster) = (AtomicBool::new(false), self.cluster);
         thread::scope(|scope| {
             let writer = scope.spawn(|| {
                 let attempts = (0..).take_while(|_| !is_done.load(Ordering::Relaxed));
                 attempts.filter(|_| sql(cluster, INSERT).is_ok()).count() as u64
             });
-            let result = act();
+            let result = action();
             is_done.store(true, Ordering::Relaxed);
             self.rows.set(self.rows.get() + writer.join().expect("the writer does not panic"));
             result.map(drop)
@@ -83,7 +83,7 @@ fn sql(cluster: &Cluster, query: &str) -> Result<String> {
 }
 
 fn with_shop(name: &str, test: impl FnOnce(&Shop<'_>) -> Result<()>) {
-    let files = match packaged(&PACKAGES, &["/usr/bin/dash"]).expect("dpkg works on Debian") {
+    let files = match package_files(&PACKAGES, &["/usr/bin/dash"]).expect("dpkg works on Debian") {
         Ok(files) => files,
         Err(why) => return rswarm_testing::skip_optional!("{why}"),
     };

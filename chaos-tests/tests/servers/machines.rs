@@ -23,7 +23,7 @@ const LAB: &str = "servers";
 
 /// The settings of a lab of Debian nodes. Removes what an earlier run has left of it.
 pub fn options(name: &str) -> Result<Options> {
-    let program = std::env::var_os("RSWARM_BINARY").map_or_else(crate::cluster::program, PathBuf::from);
+    let program = std::env::var_os("RSWARM_BINARY").map_or_else(crate::cluster::binary, PathBuf::from);
     let base = Path::new(env!("CARGO_TARGET_TMPDIR")).join("labs");
     Lab::down(&base, name)?;
     let backend = Backend::Debian { memory_mib: debian::MEMORY };
@@ -51,12 +51,12 @@ impl Machines {
 
     /// Runs a shell command on a machine and returns its standard output.
     pub fn shell(&self, node: &str, command: &str) -> Result<String> {
-        let ran = self.lab.node(node).exec_within(&["sh", "-ec", command], TIMEOUT)?;
+        let result = self.lab.node(node).exec_within(&["sh", "-ec", command], TIMEOUT)?;
         // Warnings of `init` and `join` help to explain later failures.
-        if ran.code == 0 && !ran.stderr.is_empty() {
-            self.log(&format!("{node}: {}", ran.stderr.trim()));
+        if result.code == 0 && !result.stderr.is_empty() {
+            self.log(&format!("{node}: {}", result.stderr.trim()));
         }
-        ran.ok()
+        result.ok()
     }
 
     /// Runs `rswarm` against a machine's daemon. The client runs on the host, which spares the emulated CPU.
@@ -93,8 +93,8 @@ impl Machines {
         let script = "exec 2>&1; rswarm status; rswarm stack ps --no-trunc shop; nft list ruleset; \
                       journalctl --output=short-precise";
         for (node, _) in NODES {
-            let ran = self.lab.node(node).exec_within(&["sh", "-c", script], TIMEOUT);
-            let text = ran.map_or_else(|error| format!("{error:#}"), |ran| ran.stdout);
+            let result = self.lab.node(node).exec_within(&["sh", "-c", script], TIMEOUT);
+            let text = result.map_or_else(|error| format!("{error:#}"), |result| result.stdout);
             let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{LAB}-{node}.log"));
             match fs::write(&path, text) {
                 Ok(()) => self.log(&format!("the journal of {node} is in {}", path.display())),

@@ -51,13 +51,13 @@ fn a_stack_on_debian_servers_survives_rolling_reboots() -> Result<()> {
 
 fn postgres_image() -> Result<Vec<u8>> {
     let wanted = [("postgresql-1*", "postgresql"), ("postgresql-client-1*", "postgresql")];
-    let files = packages::packaged(&wanted, &["/usr/bin/dash"])?.map_err(|missing| anyhow!(missing))?;
+    let files = packages::package_files(&wanted, &["/usr/bin/dash"])?.map_err(|missing| anyhow!(missing))?;
     packages::image("shop/postgres:1", files, &[])
 }
 
 fn busybox_image() -> Result<Vec<u8>> {
     let files =
-        packages::packaged(&[("busybox-static", "busybox-static")], &[])?.map_err(|why| anyhow!(why))?;
+        packages::package_files(&[("busybox-static", "busybox-static")], &[])?.map_err(|why| anyhow!(why))?;
     let binary =
         std::fs::read(files.iter().find(|path| path.ends_with("bin/busybox")).context("no busybox")?)?;
     let mut layer = tar::Builder::new(Vec::new());

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, PartialEq)]
 pub struct Code {
     /// The page and line number.
-    pub place: String,
+    pub location: String,
     pub text: String,
     /// Whether a reader may paste the text into a shell.
     pub is_script: bool,
@@ -25,7 +25,7 @@ pub fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
             found.extend(files(&path, extension));
-        } else if path.extension().is_some_and(|its| its == extension) {
+        } else if path.extension().is_some_and(|actual| actual == extension) {
             found.push(path);
         }
     }
@@ -45,20 +45,23 @@ pub fn pages() -> Vec<(String, String)> {
 }
 
 /// The code in a page.
-pub fn of(page: &str, text: &str) -> Vec<Code> {
+pub fn extract(page: &str, text: &str) -> Vec<Code> {
     let mut found = Vec::new();
     let mut language: Option<&str> = None;
     // The start of a command that continues on the next line.
-    let mut begun = String::new();
+    let mut continued = String::new();
     for (number, line) in (1..).zip(text.lines()) {
-        let code =
-            |text: &str, is_script| Code { place: format!("{page}:{number}"), text: text.into(), is_script };
+        let code = |text: &str, is_script| Code {
+            location: format!("{page}:{number}"),
+            text: text.into(),
+            is_script,
+        };
         if let Some(opened) = line.strip_prefix("```") {
             language = if language.is_none() { Some(opened) } else { None };
-        } else if let Some(line) = script(language, line, !begun.is_empty()) {
+        } else if let Some(line) = script(language, line, !continued.is_empty()) {
             match line.strip_suffix('\\') {
-                Some(beginning) => begun.push_str(beginning),
-                None => found.push(code(&(std::mem::take(&mut begun) + line), true)),
+                Some(beginning) => continued.push_str(beginning),
+                None => found.push(code(&(std::mem::take(&mut continued) + line), true)),
             }
         } else {
             found.extend(line.split('`').skip(1).step_by(2).map(|span| code(span, false)));
@@ -84,9 +87,9 @@ fn script<'a>(language: Option<&str>, line: &'a str, is_continued: bool) -> Opti
 fn scripts_and_spans_are_found() {
     let page =
         "Run `a` and `b --c`.\n```sh\nd \\\n  e\nf `g`\n```\n```\nsee `h`\n```\n```console\nn2$ i\nj\n```\n";
-    let found = of("page", page);
+    let found = extract("page", page);
     let found: Vec<_> =
-        found.iter().map(|code| (&code.place[5..], code.text.as_str(), code.is_script)).collect();
+        found.iter().map(|code| (&code.location[5..], code.text.as_str(), code.is_script)).collect();
     let expected = [
         ("1", "a", false),
         ("1", "b --c", false),

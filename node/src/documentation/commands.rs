@@ -10,29 +10,30 @@ use rswarm_formats::short;
 use std::collections::BTreeSet;
 
 /// Docker options that the documentation lists as unsupported.
-const MISSING: [&str; 2] = ["--credential-spec", "--isolation"];
+const UNSUPPORTED_OPTIONS: [&str; 2] = ["--credential-spec", "--isolation"];
 
 #[test]
 fn the_documentation_names_only_commands_and_options_that_exist() {
-    let known = Known::new();
+    let cli = CliDefinition::new();
     let pages = code::pages();
-    let code = pages.iter().flat_map(|(page, text)| code::of(page, text));
-    let faults: Vec<String> = code.flat_map(|code| known.faults(&code)).collect();
-    assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+    let code = pages.iter().flat_map(|(page, text)| code::extract(page, text));
+    let errors: Vec<String> = code.flat_map(|code| cli.errors(&code)).collect();
+    assert!(errors.is_empty(), "\n{}", errors.join("\n"));
 }
 
 #[test]
-fn options_that_the_documentation_calls_missing_are_missing() {
-    let known = Known::new();
-    let exist: Vec<&str> = MISSING.into_iter().filter(|option| known.options.contains(*option)).collect();
+fn options_documented_as_unsupported_do_not_exist() {
+    let cli = CliDefinition::new();
+    let exist: Vec<&str> =
+        UNSUPPORTED_OPTIONS.into_iter().filter(|option| cli.options.contains(*option)).collect();
     assert!(exist.is_empty(), "describe them in docs/ and remove them from the list: {exist:?}");
 }
 
 #[test]
 fn wrong_commands_and_options_are_found() {
-    let known = Known::new();
-    let faults =
-        |text: &str, is_script| known.faults(&Code { place: "p:1".into(), text: text.into(), is_script });
+    let cli = CliDefinition::new();
+    let errors =
+        |text: &str, is_script| cli.errors(&Code { location: "p:1".into(), text: text.into(), is_script });
     for (text, is_script, expected) in [
         (
             "x | ssh a rswarm servise ls",
@@ -62,7 +63,7 @@ fn wrong_commands_and_options_are_found() {
             "p:1: invalid value 'many' for '--replicas <N>': invalid digit found in string",
         ),
     ] {
-        assert_eq!(faults(text, is_script), [expected], "{text}");
+        assert_eq!(errors(text, is_script), [expected], "{text}");
     }
     for (text, is_script) in [
         ("rswarm service create --replicas N", false),
@@ -72,27 +73,26 @@ fn wrong_commands_and_options_are_found() {
         ("--update-…", false),
         ("rswarm login [-u NAME] [--password-stdin] [SERVER]", false),
     ] {
-        assert_eq!(faults(text, is_script), [""; 0], "{text}");
+        assert_eq!(errors(text, is_script), [""; 0], "{text}");
     }
 }
 
 /// All commands and options that the CLI accepts.
-pub struct Known {
-    program: clap::Command,
+pub struct CliDefinition {
+    root: clap::Command,
     /// The options of all commands: `--name`.
     options: BTreeSet<String>,
     /// The names of all commands, including subcommands.
     commands: BTreeSet<String>,
 }
 
-impl Known {
+impl CliDefinition {
     pub fn new() -> Self {
-        let mut program = Cli::command();
-        program.build();
-        let mut known =
-            Self { program: program.clone(), options: BTreeSet::new(), commands: BTreeSet::new() };
-        known.add(&program);
-        known
+        let mut root = Cli::command();
+        root.build();
+        let mut cli = Self { root: root.clone(), options: BTreeSet::new(), commands: BTreeSet::new() };
+        cli.add(&root);
+        cli
     }
 
     fn add(&mut self, command: &clap::Command) {
@@ -107,48 +107,48 @@ impl Known {
     }
 
     /// The errors in a line that users can paste into a shell.
-    pub fn faults_of_script(&self, line: &str) -> Vec<String> {
-        self.faults(&Code { place: String::new(), text: line.into(), is_script: true })
+    pub fn script_errors(&self, line: &str) -> Vec<String> {
+        self.errors(&Code { location: String::new(), text: line.into(), is_script: true })
     }
 
     /// The errors in the commands and options of a code snippet.
-    fn faults(&self, code: &Code) -> Vec<String> {
+    fn errors(&self, code: &Code) -> Vec<String> {
         // A note such as `(node lost)` is output.
         if code.text.starts_with('(') {
             return Vec::new();
         }
         let (line, comment) =
             if code.is_script { without_comment(&code.text) } else { (code.text.as_str(), "") };
-        let mut faults: Vec<String> = self.unknown_options(comment.split_whitespace()).collect();
+        let mut errors: Vec<String> = self.unknown_options(comment.split_whitespace()).collect();
         for words in commands(line, code.is_script) {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             // In `cargo test -p rswarm` it is the name of a package.
             let is_command = |at: &usize| words[*at] == "rswarm" && (*at == 0 || words[*at - 1] != "-p");
-            let begins: Vec<usize> = (0..words.len()).filter(is_command).collect();
-            faults.extend(begins.iter().filter_map(|at| self.refusal(&words[*at..], code.is_script)));
+            let starts: Vec<usize> = (0..words.len()).filter(is_command).collect();
+            errors.extend(starts.iter().filter_map(|at| self.parse_error(&words[*at..], code.is_script)));
             // Text may leave out the program's name, and the command too. `rswarm context docker` does not make the
             // docker command one of ours.
-            let is_ours = begins.is_empty() && !code.is_script;
+            let is_ours = starts.is_empty() && !code.is_script;
             let Some(first) = words.first().filter(|first| is_ours && **first != "docker") else {
                 continue;
             };
-            if words.len() > 1 && self.program.find_subcommand(first).is_some() {
+            if words.len() > 1 && self.root.find_subcommand(first).is_some() {
                 let whole: Vec<&str> = std::iter::once("rswarm").chain(words).collect();
-                faults.extend(self.refusal(&whole, false));
+                errors.extend(self.parse_error(&whole, false));
             } else if first.starts_with("--") && *first != "--" || self.commands.contains(*first) {
-                faults.extend(self.unknown_options(words.into_iter()));
+                errors.extend(self.unknown_options(words.into_iter()));
             }
         }
-        faults.into_iter().map(|fault| format!("{}: {fault}", code.place)).collect()
+        errors.into_iter().map(|error| format!("{}: {error}", code.location)).collect()
     }
 
     /// The reason why the CLI rejects a command.
-    fn refusal(&self, words: &[&str], is_script: bool) -> Option<String> {
+    fn parse_error(&self, words: &[&str], is_script: bool) -> Option<String> {
         if words.len() == 1 {
             return None;
         }
-        let words = expand_alias(&self.program, words.iter().map(Into::into).collect());
-        let error = self.program.clone().try_get_matches_from(words).err()?;
+        let words = expand_alias(&self.root, words.iter().map(Into::into).collect());
+        let error = self.root.clone().try_get_matches_from(words).err()?;
         match error.kind() {
             ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => return None,
             ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand => {}
@@ -171,8 +171,8 @@ impl Known {
             let end = word.find(|c: char| c != '-' && !c.is_ascii_alphanumeric()).unwrap_or(word.len());
             let (option, rest) = word.split_at(end);
             let is_known = match rest.starts_with('…') {
-                true => self.options.iter().any(|known| known.starts_with(option)),
-                false => self.options.contains(option) || MISSING.contains(&option),
+                true => self.options.iter().any(|name| name.starts_with(option)),
+                false => self.options.contains(option) || UNSUPPORTED_OPTIONS.contains(&option),
             };
             let message =
                 || format!("no command has `{option}`; the nearest is `{}`", nearest(option, &self.options));

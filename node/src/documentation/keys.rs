@@ -14,65 +14,67 @@ const PROSE: [&str; 7] = ["also", "and", "for", "or", "their", "variants", "with
 
 #[test]
 fn the_documentation_names_only_keys_that_exist() {
-    let known = known();
-    let mut faults = Vec::new();
+    let known = keys_in_sources();
+    let mut errors = Vec::new();
     for (page, text) in code::pages() {
-        for (line, key) in named(&text) {
+        for (line, key) in keys_in_page(&text) {
             let (key, exists) = match key.strip_suffix('…') {
-                Some(begin) => (begin, known.iter().any(|known| known.starts_with(begin))),
+                Some(prefix) => (prefix, known.iter().any(|known| known.starts_with(prefix))),
                 None => (key, known.contains(key)),
             };
             if !exists {
-                faults.push(format!(
+                errors.push(format!(
                     "{page}:{line}: no output has `{key}`; the nearest is `{}`",
                     nearest(key, &known)
                 ));
             }
         }
     }
-    assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+    assert!(errors.is_empty(), "\n{}", errors.join("\n"));
 }
 
 #[test]
 fn keys_are_found_in_templates_and_tables() {
     let page = "`{{range .A.B}}{{.C}}{{end}}` `D`\n\n| x | keys |\n|---|---|\n| y | E.{F,[G]} or H…, with `--i` |\n\nJ\n\
                 `ls --format json` has `Kind` and `K`";
-    let found = named(page);
+    let found = keys_in_page(page);
     assert_eq!(found, [(1, "A"), (1, "B"), (1, "C"), (5, "E"), (5, "F"), (5, "G"), (5, "H…"), (8, "Kind")]);
 }
 
 /// The strings in the source code that could be keys.
-fn known() -> BTreeSet<String> {
+fn keys_in_sources() -> BTreeSet<String> {
     let mut known = BTreeSet::new();
     for path in SOURCES.iter().flat_map(|folder| code::files(&code::root().join(folder), "rs")) {
         let source = fs::read_to_string(path).expect("a source");
-        let program = source.split("mod tests {").next().unwrap_or_default();
-        // The last are placeholders in a service's spec, such as `.Task.Slot`.
-        let texts = program.split('"').flat_map(|text| text.split('.'));
-        known.extend(texts.filter(|text| !text.is_empty() && text.chars().all(is_of_key)).map(str::to_owned));
+        let without_tests = source.split("mod tests {").next().unwrap_or_default();
+        // Splitting at dots also finds template placeholders such as `.Task.Slot`.
+        let texts = without_tests.split('"').flat_map(|text| text.split('.'));
+        known.extend(
+            texts.filter(|text| !text.is_empty() && text.chars().all(is_key_char)).map(str::to_owned),
+        );
     }
     known
 }
 
-fn is_of_key(c: char) -> bool {
+fn is_key_char(c: char) -> bool {
     c.is_ascii_alphanumeric()
 }
 
 /// The keys that a page names, with their lines.
-fn named(page: &str) -> Vec<(usize, &str)> {
+fn keys_in_page(page: &str) -> Vec<(usize, &str)> {
     let mut found = Vec::new();
     let mut is_table_of_keys = false;
     for (number, line) in (1..).zip(page.lines()) {
         let cell = line.split('|').nth(2).map(str::trim);
-        let mut keys: Vec<&str> = in_templates(line);
+        let mut keys: Vec<&str> = keys_in_templates(line);
         match cell {
             None => is_table_of_keys = false,
             Some(cell) if HEADINGS.contains(&cell) => is_table_of_keys = true,
-            Some(cell) if is_table_of_keys => keys.extend(in_row(cell)),
+            Some(cell) if is_table_of_keys => keys.extend(keys_in_row(cell)),
             Some(_) => {}
         }
         if line.contains("--format") {
-            keys.extend(line.split('`').skip(1).step_by(2).filter(|span| is_name(span)));
+            keys.extend(line.split('`').skip(1).step_by(2).filter(|span| looks_like_key(span)));
         }
         found.extend(keys.into_iter().map(|key| (number, key)));
     }
@@ -80,10 +82,10 @@ fn named(page: &str) -> Vec<(usize, &str)> {
 }
 
 /// The keys in templates: `A` and `B` in `{{.A.B}}`.
-fn in_templates(line: &str) -> Vec<&str> {
+fn keys_in_templates(line: &str) -> Vec<&str> {
     let actions = line.split("{{").skip(1).filter_map(|rest| rest.split_once("}}"));
-    let message = actions.flat_map(|(action, _)| action.split(|c: char| c != '.' && !is_of_key(c)));
-    message
+    let tokens = actions.flat_map(|(action, _)| action.split(|c: char| c != '.' && !is_key_char(c)));
+    tokens
         .filter_map(|word| word.strip_prefix('.'))
         .flat_map(|path| path.split('.'))
         .filter(|key| !key.is_empty())
@@ -91,15 +93,16 @@ fn in_templates(line: &str) -> Vec<&str> {
 }
 
 /// The keys in a row of a table. Code spans are left out, since they hold options.
-fn in_row(cell: &str) -> impl Iterator<Item = &str> {
+fn keys_in_row(cell: &str) -> impl Iterator<Item = &str> {
     let texts = cell.split('`').step_by(2);
-    let message = texts.flat_map(|text| text.split(|c: char| c != '…' && !is_of_key(c)));
-    message.filter(|word| !word.is_empty() && !PROSE.contains(word))
+    let tokens = texts.flat_map(|text| text.split(|c: char| c != '…' && !is_key_char(c)));
+    tokens.filter(|word| !word.is_empty() && !PROSE.contains(word))
 }
 
 /// Whether a code span looks like a key: `Troubles`, but not `NAME` or `json`.
-fn is_name(span: &str) -> bool {
+fn looks_like_key(span: &str) -> bool {
     let mut chars = span.chars();
-    let begins = chars.next().is_some_and(char::is_uppercase) && chars.next().is_some_and(char::is_lowercase);
-    begins && span.chars().all(is_of_key)
+    let is_capitalized =
+        chars.next().is_some_and(char::is_uppercase) && chars.next().is_some_and(char::is_lowercase);
+    is_capitalized && span.chars().all(is_key_char)
 }

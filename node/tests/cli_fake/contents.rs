@@ -1,4 +1,4 @@
-//! Answers about secrets, configs and credentials.
+//! Canned responses for secrets, configs and registry credentials.
 
 use super::{FakeDaemon, RpcResult, ok};
 use rswarm_proto::v1 as pb;
@@ -8,8 +8,11 @@ const CONTENT: &str = "000000000000s";
 const PAYLOAD: &str = "000000000000p";
 
 impl FakeDaemon {
-    pub fn keep(&self, request: Request<pb::AddPayloadRequest>) -> RpcResult<pb::AddPayloadResponse> {
-        *self.0.bytes.lock().expect("nobody panics") = request.into_inner().bytes.to_vec();
+    pub fn store_payload(
+        &self,
+        request: Request<pb::AddPayloadRequest>,
+    ) -> RpcResult<pb::AddPayloadResponse> {
+        *self.0.bytes.lock().expect("the lock is not poisoned") = request.into_inner().bytes.to_vec();
         ok(pb::AddPayloadResponse { payload: PAYLOAD.into() })
     }
 }

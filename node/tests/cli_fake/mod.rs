@@ -1,4 +1,4 @@
-//! A daemon with made-up answers. Those about a service depend on its name.
+//! A fake daemon with canned responses. The responses for a service depend on its name.
 
 mod contents;
 
@@ -17,33 +17,33 @@ const NETWORK: &str = "000000000000n";
 pub struct Fake {
     socket: PathBuf,
     _dir: tempfile::TempDir,
-    seen: Arc<Seen>,
+    shared: Arc<SharedState>,
     stop: Option<tokio::sync::oneshot::Sender<()>>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct SharedState {
     updated: Mutex<Option<pb::UpdateServiceRequest>>,
     settings: Mutex<Option<pb::UpdateClusterRequest>>,
     /// The request ids of all requests for the service `lost`.
-    lost: Mutex<Vec<String>>,
+    lost_request_ids: Mutex<Vec<String>>,
     /// The bytes that were added last, for a secret, a config or a credential.
     bytes: Mutex<Vec<u8>>,
-    /// Makes the daemon end with all its connections, and start again.
-    ends: tokio::sync::Notify,
-    /// The daemon does not say which options it knows, as those of earlier versions.
-    is_earlier: AtomicBool,
+    /// Restarts the daemon, which closes all its connections.
+    restart: tokio::sync::Notify,
+    /// Whether the daemon omits its feature level, as older versions do.
+    is_old_version: AtomicBool,
 }
 
 impl Fake {
     pub fn start() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let seen = Arc::new(Seen::default());
+        let shared = Arc::new(SharedState::default());
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let (ready, is_ready) = std::sync::mpsc::channel();
         let socket = dir.path().join("s");
-        let (path, answers) = (socket.clone(), seen.clone());
+        let (path, server_state) = (socket.clone(), shared.clone());
         let thread = std::thread::spawn(move || {
             let mut stopped = stopped;
             let mut stop = false;
@@ -54,27 +54,27 @@ impl Fake {
                     let listener = tokio::net::UnixListener::bind(&path).expect("a socket");
                     let _ = ready.send(());
                     let server = tonic::transport::Server::builder()
-                        .add_service(ControlServer::new(FakeDaemon(answers.clone())))
-                        .add_service(LocalServer::new(FakeDaemon(answers.clone())))
+                        .add_service(ControlServer::new(FakeDaemon(server_state.clone())))
+                        .add_service(LocalServer::new(FakeDaemon(server_state.clone())))
                         .serve_with_incoming(UnixListenerStream::new(listener));
                     tokio::select! {
                         served = server => served.expect("it serves"),
-                        () = answers.ends.notified() => {}
+                        () = server_state.restart.notified() => {}
                         _ = &mut stopped => stop = true,
                     }
                 });
-                // The connections end with their runtime.
+                // Dropping the runtime closes the connections.
                 drop(runtime);
                 std::fs::remove_file(&path).expect("the socket is there");
             }
         });
         is_ready.recv().expect("the daemon starts");
-        Self { socket, _dir: dir, seen, stop: Some(stop), thread: Some(thread) }
+        Self { socket, _dir: dir, shared, stop: Some(stop), thread: Some(thread) }
     }
 
-    /// From now on, the daemon is of an earlier version.
-    pub fn be_earlier(&self) {
-        self.seen.is_earlier.store(true, Ordering::Relaxed);
+    /// Makes the daemon behave like an older version.
+    pub fn emulate_old_version(&self) {
+        self.shared.is_old_version.store(true, Ordering::Relaxed);
     }
 
     pub fn socket(&self) -> &Path {
@@ -82,20 +82,20 @@ impl Fake {
     }
 
     /// The request ids of all requests for the service `lost`.
-    pub fn lost(&self) -> Vec<String> {
-        self.seen.lost.lock().expect("nobody panics").clone()
+    pub fn lost_request_ids(&self) -> Vec<String> {
+        self.shared.lost_request_ids.lock().expect("the lock is not poisoned").clone()
     }
 
     pub fn bytes(&self) -> Vec<u8> {
-        self.seen.bytes.lock().expect("nobody panics").clone()
+        self.shared.bytes.lock().expect("the lock is not poisoned").clone()
     }
 
-    pub fn settings(&self) -> Option<pb::UpdateClusterRequest> {
-        self.seen.settings.lock().expect("nobody panics").take()
+    pub fn take_cluster_update(&self) -> Option<pb::UpdateClusterRequest> {
+        self.shared.settings.lock().expect("the lock is not poisoned").take()
     }
 
-    pub fn updated(&self) -> Option<pb::UpdateServiceRequest> {
-        self.seen.updated.lock().expect("nobody panics").take()
+    pub fn take_service_update(&self) -> Option<pb::UpdateServiceRequest> {
+        self.shared.updated.lock().expect("the lock is not poisoned").take()
     }
 }
 
@@ -106,7 +106,7 @@ impl Drop for Fake {
     }
 }
 
-struct FakeDaemon(Arc<Seen>);
+struct FakeDaemon(Arc<SharedState>);
 
 type RpcResult<T> = Result<Response<T>, Status>;
 type Stream<T> = tokio_stream::Iter<std::vec::IntoIter<Result<T, Status>>>;
@@ -115,23 +115,23 @@ fn ok<T>(response: T) -> RpcResult<T> {
     Ok(Response::new(response))
 }
 
-fn all<T>(messages: Vec<T>) -> RpcResult<Stream<T>> {
+fn ok_stream<T>(messages: Vec<T>) -> RpcResult<Stream<T>> {
     let messages: Vec<Result<T, Status>> = messages.into_iter().map(Ok).collect();
     ok(tokio_stream::iter(messages))
 }
 
-/// The answer to the removal of an object; there is none with the name `gone`.
+/// The response to the removal of an object; there is none with the name `gone`.
 fn removed<T: Default>(name: &str) -> RpcResult<T> {
     if name == "gone" { Err(Status::not_found("there is none")) } else { ok(T::default()) }
 }
 
-/// Calls of which these tests know no answer, as `async_trait` writes them.
-macro_rules! unknown {
-    ($($call:ident($request:ty) -> $answer:ty;)+) => {$(
+/// Implements RPCs that these tests do not use, in the form that `async_trait` expands to.
+macro_rules! unimplemented_rpcs {
+    ($($call:ident($request:ty) -> $response:ty;)+) => {$(
         fn $call<'a, 'b>(
             &'a self,
             _: Request<$request>,
-        ) -> std::pin::Pin<Box<dyn Future<Output = RpcResult<$answer>> + Send + 'b>>
+        ) -> std::pin::Pin<Box<dyn Future<Output = RpcResult<$response>> + Send + 'b>>
         where
             'a: 'b,
             Self: 'b,
@@ -249,16 +249,16 @@ impl Control for FakeDaemon {
         _: Request<pb::WatchRotationRequest>,
     ) -> RpcResult<Self::WatchRotationStream> {
         let (rotating, digest) = (true, "d2".to_owned());
-        let under_way =
+        let in_progress =
             pb::RotationProgress { rotating, digest, nodes: 5, trusting: 3, ..Default::default() };
-        all(vec![under_way, pb::RotationProgress::default()])
+        ok_stream(vec![in_progress, pb::RotationProgress::default()])
     }
 
     async fn update_cluster(
         &self,
         request: Request<pb::UpdateClusterRequest>,
     ) -> RpcResult<pb::UpdateClusterResponse> {
-        *self.0.settings.lock().expect("nobody panics") = Some(request.into_inner());
+        *self.0.settings.lock().expect("the lock is not poisoned") = Some(request.into_inner());
         ok(pb::UpdateClusterResponse::default())
     }
 
@@ -300,12 +300,12 @@ impl Control for FakeDaemon {
         let spec = request.into_inner().spec.ok_or_else(|| Status::invalid_argument("no spec"))?;
         if spec.name == "lost" {
             let first = {
-                let mut lost = self.0.lost.lock().expect("nobody panics");
-                lost.push(name);
-                lost.len() == 1
+                let mut lost_request_ids = self.0.lost_request_ids.lock().expect("the lock is not poisoned");
+                lost_request_ids.push(name);
+                lost_request_ids.len() == 1
             };
             if first {
-                self.0.ends.notify_one();
+                self.0.restart.notify_one();
                 std::future::pending::<()>().await;
             }
         }
@@ -321,7 +321,7 @@ impl Control for FakeDaemon {
         &self,
         request: Request<pb::UpdateServiceRequest>,
     ) -> RpcResult<pb::UpdateServiceResponse> {
-        *self.0.updated.lock().expect("nobody panics") = Some(request.into_inner());
+        *self.0.updated.lock().expect("the lock is not poisoned") = Some(request.into_inner());
         ok(pb::UpdateServiceResponse { id: SERVICE.into(), changed: true, ..Default::default() })
     }
 
@@ -374,7 +374,7 @@ impl Control for FakeDaemon {
         &self,
         request: Request<pb::AddPayloadRequest>,
     ) -> RpcResult<pb::AddPayloadResponse> {
-        self.keep(request)
+        self.store_payload(request)
     }
 
     async fn create_content(
@@ -408,7 +408,7 @@ impl Control for FakeDaemon {
     async fn apply_set(&self, request: Request<pb::DeclaredSet>) -> RpcResult<pb::ApplySetResponse> {
         use pb::apply_set_response::{Done, Object};
         let specs = request.into_inner().services.into_iter().filter_map(|service| service.spec);
-        // The answers about a service depend on its name, without that of its stack.
+        // The responses for a service depend on its name without the stack prefix.
         let created = |spec: pb::ServiceSpec| Object {
             kind: "service".into(),
             name: spec.name.rsplit('_').next().unwrap_or_default().into(),
@@ -436,14 +436,14 @@ impl Control for FakeDaemon {
         use futures_util::StreamExt;
         let pb::WatchServiceRequest { service: name, removal, .. } = request.into_inner();
         if name == "stuck" {
-            let waits = pb::TaskProgress {
+            let pending_task = pb::TaskProgress {
                 name: "stuck.1".into(),
                 observed: "pending".into(),
                 message: "no node has 8GiB free".into(),
                 ..Default::default()
             };
             let message =
-                pb::ServiceProgress { state: 1, desired: 1, tasks: vec![waits], ..Default::default() };
+                pb::ServiceProgress { state: 1, desired: 1, tasks: vec![pending_task], ..Default::default() };
             let first = futures_util::stream::iter([Ok(message)]);
             return ok(first.chain(futures_util::stream::pending()).boxed());
         }
@@ -463,10 +463,10 @@ impl Control for FakeDaemon {
             ..Default::default()
         };
         let note = pb::LogLine { note: "node n2 cannot be reached".into(), ..Default::default() };
-        all(vec![line("hello", false), line("oops", true), note])
+        ok_stream(vec![line("hello", false), line("oops", true), note])
     }
 
-    unknown! {
+    unimplemented_rpcs! {
         leave(pb::LeaveClusterRequest) -> pb::LeaveClusterResponse;
         get_cluster(pb::GetClusterRequest) -> pb::GetClusterResponse;
         rotate_join_token(pb::RotateJoinTokenRequest) -> pb::GetJoinTokensResponse;
@@ -508,8 +508,8 @@ impl Local for FakeDaemon {
     }
 
     async fn status(&self, _: Request<pb::StatusRequest>) -> RpcResult<pb::StatusResponse> {
-        let is_earlier = self.0.is_earlier.load(Ordering::Relaxed);
-        let level_max = if is_earlier { 0 } else { rswarm_control::level::LATEST };
+        let is_old_version = self.0.is_old_version.load(Ordering::Relaxed);
+        let level_max = if is_old_version { 0 } else { rswarm_control::level::LATEST };
         ok(pb::StatusResponse { level_max, ..Default::default() })
     }
 
@@ -594,7 +594,7 @@ impl Local for FakeDaemon {
             reference: reference.clone(),
             ..Default::default()
         };
-        all(vec![step("aaaa", "Pushed", ""), step("", "Pushed", "sha256:cd")])
+        ok_stream(vec![step("aaaa", "Pushed", ""), step("", "Pushed", "sha256:cd")])
     }
 
     async fn remove_volume(
@@ -628,7 +628,7 @@ impl Local for FakeDaemon {
         removed(&request.get_ref().reference)
     }
 
-    unknown! {
+    unimplemented_rpcs! {
         doctor(pb::MachineChecksRequest) -> pb::MachineChecks;
         backup(pb::BackupRequest) -> Self::BackupStream;
         restore(Streaming<pb::RestoreChunk>) -> pb::RestoreResponse;

@@ -1,19 +1,19 @@
-//! Stacks on the command line: the wait for several services, and mistakes in files.
+//! Stack commands: waiting for several services, and errors in Compose files.
 
-use super::{Fake, answer};
+use super::{Fake, transcript};
 
-fn deployed(text: &str, options: &[&str]) -> String {
+fn deploy(text: &str, options: &[&str]) -> String {
     let (fake, directory) = (Fake::start(), tempfile::tempdir().expect("a directory"));
     let file = directory.path().join("compose.yaml");
     std::fs::write(&file, text).expect("a file");
-    let file = file.to_str().expect("a readable path");
-    answer(&fake, &[&["stack", "deploy", "-c", file][..], options, &["shop"]].concat())
+    let file = file.to_str().expect("a UTF-8 path");
+    transcript(&fake, &[&["stack", "deploy", "-c", file][..], options, &["shop"]].concat())
 }
 
 #[test]
 fn a_service_that_fails_does_not_hide_the_others() {
     let file = "services:\n  web: {image: rswarm/demo}\n  broken: {image: rswarm/demo}\n";
-    let output = deployed(file, &[]);
+    let output = deploy(file, &[]);
     for part in [
         "service web created\n",
         "web: converged, 2 of 2 tasks running (",
@@ -23,13 +23,13 @@ fn a_service_that_fails_does_not_hide_the_others() {
     ] {
         assert!(output.contains(part), "`{part}` is not in {output}");
     }
-    assert!(deployed(file, &["--detach"]).ends_with("--- stderr\n--- exit 0\n"));
+    assert!(deploy(file, &["--detach"]).ends_with("--- stderr\n--- exit 0\n"));
 }
 
 #[test]
-fn a_stack_is_waited_for_no_longer_than_its_user_wants() {
+fn waiting_for_a_stack_stops_at_the_timeout() {
     let file = "services:\n  stuck: {image: rswarm/demo}\n  web: {image: rswarm/demo}\n";
-    let output = deployed(file, &["--timeout", "2s"]);
+    let output = deploy(file, &["--timeout", "2s"]);
     assert!(
         output.contains("Error: `stuck` has not converged after 2s; task stuck.1 is pending"),
         "{output}"
@@ -38,9 +38,9 @@ fn a_stack_is_waited_for_no_longer_than_its_user_wants() {
 }
 
 #[test]
-fn all_mistakes_in_a_file_are_told_with_their_lines() {
+fn all_errors_in_a_file_are_reported_with_line_numbers() {
     let file = "services:\n  web:\n    image: rswarm/demo\n    colour: red\n    size: 3\n";
-    let output = deployed(file, &[]);
+    let output = deploy(file, &[]);
     for part in
         ["compose.yaml:4: services.web.colour: ", "compose.yaml:5: services.web.size: ", "--- exit 1\n"]
     {

@@ -4,10 +4,10 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use crate::sandbox::{Node, Ran, Sandbox, cluster};
+use crate::sandbox::{CommandOutput, Node, Sandbox, cluster};
 use crate::volumes::{IMAGE, load};
 
-fn run(node: &Node<'_>, line: &str) -> Ran {
+fn run(node: &Node<'_>, line: &str) -> CommandOutput {
     node.rswarm(&line.split(' ').collect::<Vec<_>>())
 }
 
@@ -46,28 +46,28 @@ fn files_survive_an_import_a_move_and_an_export() {
         .expect("a file");
     let deploy = format!("stack deploy --detach=false -c {} shop", file.display());
     run(first, &deploy).rejected(1, &["external objects not found: volume data", "volume import data"]);
-    run(first, &format!("volume import data {}", source.display())).done();
-    run(first, &deploy).done();
+    run(first, &format!("volume import data {}", source.display())).success();
+    run(first, &deploy).success();
 
-    run(first, &format!("volume move data --to {}", second.node_id())).done();
+    run(first, &format!("volume move data --to {}", second.node_id())).success();
     assert_filled(&data(second, "data"));
     first.until("the old copy is set aside", |node| !data(node, "data").exists());
-    assert_eq!(run(first, "volume ls --cluster --format {{.State}}").done(), "current\nstale\n");
-    run(first, "volume rm --stale-copies data").done();
+    assert_eq!(run(first, "volume ls --cluster --format {{.State}}").success(), "current\nstale\n");
+    run(first, "volume rm --stale-copies data").success();
     first.until("it is deleted", |node| {
         run(node, "volume ls --cluster --format {{.State}}").out == "current\n"
     });
     run(second, "leave").rejected(1, &["volume data (shop_db)"]);
 
-    run(first, &format!("volume export data -o {}", archive.display())).done();
+    run(first, &format!("volume export data -o {}", archive.display())).success();
     run(first, &format!("volume import data {}", archive.display())).rejected(1, &["--replace"]);
-    let former = run(first, "inspect --format {{.Status.ContainerStatus.PID}} shop_db.1").done();
-    run(first, &format!("volume import --replace data {}", archive.display())).done();
+    let former = run(first, "inspect --format {{.Status.ContainerStatus.PID}} shop_db.1").success();
+    run(first, &format!("volume import --replace data {}", archive.display())).success();
     assert!(!Path::new(&format!("/proc/{}/root/data", former.trim())).exists(), "the former task still runs");
-    run(first, &format!("volume import copy {}", archive.display())).done();
+    run(first, &format!("volume import copy {}", archive.display())).success();
     assert_filled(&data(first, "copy"));
-    run(first, "volume snapshot copy monday").done();
-    run(first, "volume restore copy monday").done();
+    run(first, "volume snapshot copy monday").success();
+    run(first, "volume restore copy monday").success();
     assert_eq!(data(first, "copy").join("sub/key").metadata().expect("a file").nlink(), 2);
 }
 
@@ -89,8 +89,8 @@ fn up_keeps_data_as_compose_does() {
     };
     let has =
         |path: &str| run(&node, &format!("cp shop_db.1:{path} {}", sandbox.path("copy").display())).code == 0;
-    up(1).done();
-    up(2).done();
+    up(1).success();
+    up(2).success();
     let swarm = run(&node, &format!("service create --name plain {IMAGE} /data/1"));
     assert!(swarm.err.contains("plain loses the data in /data, a VOLUME of its image"), "{}", swarm.err);
     assert!(host.is_dir() && ["/data/1", "/data/2", "/uploads/1"].into_iter().all(has));
@@ -101,8 +101,8 @@ fn up_keeps_data_as_compose_does() {
     assert!(!host.exists());
     fs::create_dir(&host).expect("a directory");
 
-    run(&node, &format!("down --volumes -f {}", project.join("compose.yaml").display())).done();
-    up(4).done();
+    run(&node, &format!("down --volumes -f {}", project.join("compose.yaml").display())).success();
+    up(4).success();
     assert!(has("/uploads/1") && !has("/data/1"));
 }
 
@@ -110,7 +110,7 @@ fn up_keeps_data_as_compose_does() {
 fn down_keeps_a_volume_that_has_become_external() {
     let Some(sandbox) = Sandbox::open() else { return };
     let (node, file) = (sandbox.manager("n1"), sandbox.path("compose.yaml"));
-    let project = |command: &str| run(&node, &format!("{command} -p shop -f {}", file.display())).done();
+    let project = |command: &str| run(&node, &format!("{command} -p shop -f {}", file.display())).success();
     for volume in ["{}", "{external: true, name: shop_data}"] {
         let service = "{image: rswarm/demo, volumes: ['data:/data']}";
         fs::write(&file, format!("services: {{db: {service}}}\nvolumes: {{data: {volume}}}"))
@@ -142,19 +142,19 @@ fn an_external_volume_comes_from_docker() {
     let up = format!("up -p shop -f {}", file.display());
     run(&node, &up).rejected(1, &["external objects not found: volume data"]);
     let path = sandbox.path("docker").display().to_string();
-    node.rswarm_with(&["volume", "import", "--from-docker", "data", "old"], &[("PATH", &path)]).done();
-    run(&node, &up).done();
+    node.rswarm_with(&["volume", "import", "--from-docker", "data", "old"], &[("PATH", &path)]).success();
+    run(&node, &up).success();
     assert_filled(&data(&node, "data"));
 }
 
 #[test]
-fn a_renamed_service_waits_for_its_former_self_across_a_restart_of_the_daemon() {
+fn a_renamed_service_waits_for_its_old_task_across_a_daemon_restart() {
     let Some(sandbox) = Sandbox::open() else { return };
     let (mut node, file) = (sandbox.manager("n1"), sandbox.path("compose.yaml"));
     let deploy = |node: &Node<'_>, name: &str, options: &str| {
         let service = "{image: rswarm/demo, command: [--ignore-sigterm], stop_grace_period: 4s, volumes: ['data:/data']}";
         fs::write(&file, format!("services: {{{name}: {service}}}\nvolumes: {{data: }}")).expect("a file");
-        run(node, &format!("stack deploy --prune {options} -c {} shop", file.display())).done();
+        run(node, &format!("stack deploy --prune {options} -c {} shop", file.display())).success();
     };
     let field = |node: &Node<'_>, task: &str, key: &str| {
         run(node, &format!("inspect --format {{{{.Status.{key}}}}} {task}")).out

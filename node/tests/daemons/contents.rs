@@ -1,4 +1,4 @@
-//! Secrets and configs on real daemons: on their way from the managers to a container, and where else they are.
+//! Secrets and configs on real daemons: they reach their containers and leak nowhere else.
 
 mod capture;
 
@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 fn payload(node: &Node<'_>, text: &str) -> String {
     let request = pb::AddPayloadRequest { bytes: text.to_owned().into() };
-    let added = node.ask(async |mut client| client.control.add_payload(request).await);
-    added.expect("it is admitted").into_inner().payload
+    let added = node.call(async |mut client| client.control.add_payload(request).await);
+    added.expect("the request is accepted").into_inner().payload
 }
 
 fn create(node: &Node<'_>, kind: pb::ContentKind, name: &str, text: &str) {
@@ -31,15 +31,16 @@ fn create(node: &Node<'_>, kind: pb::ContentKind, name: &str, text: &str) {
         template,
         ..Default::default()
     };
-    node.ask(async |mut client| client.control.create_content(request).await).expect("it is admitted");
+    node.call(async |mut client| client.control.create_content(request).await)
+        .expect("the request is accepted");
 }
 
 fn update(node: &Node<'_>, kind: pb::ContentKind, name: &str, text: &str) {
     let payload = payload(node, text);
     let request =
         pb::UpdateContentRequest { kind: kind.into(), content: name.into(), payload, ..Default::default() };
-    let updated = node.ask(async |mut client| client.control.update_content(request).await);
-    assert_eq!(updated.expect("it is admitted").into_inner().services, ["web"]);
+    let updated = node.call(async |mut client| client.control.update_content(request).await);
+    assert_eq!(updated.expect("the request is accepted").into_inner().services, ["web"]);
 }
 
 /// Runs a service of one task on a node.
@@ -50,7 +51,9 @@ fn serve(manager: &Node<'_>, on: &Node<'_>, secrets: Vec<ContentFile>, configs: 
     let constraint = format!("node.id=={}", on.node_id()).parse().expect("a constraint");
     Arc::make_mut(&mut spec.task).placement.constraints.push(constraint);
     let request = pb::CreateServiceRequest { spec: Some((&spec).into()), ..Default::default() };
-    manager.ask(async |mut client| client.control.create_service(request).await).expect("it is admitted");
+    manager
+        .call(async |mut client| client.control.create_service(request).await)
+        .expect("the request is accepted");
 }
 
 fn file(name: &str) -> ContentFile {
@@ -69,12 +72,12 @@ fn root(node: &Node<'_>) -> Option<PathBuf> {
     running.next().filter(|_| running.next().is_none())
 }
 
-fn has(node: &Node<'_>, path: &str, text: &str) -> bool {
+fn file_equals(node: &Node<'_>, path: &str, text: &str) -> bool {
     root(node).is_some_and(|root| fs::read_to_string(root.join(path)).is_ok_and(|found| found == text))
 }
 
 #[test]
-fn a_tasks_files_follow_their_versions_and_leave_with_it() {
+fn secret_and_config_files_are_updated_and_removed_with_their_task() {
     use pb::ContentKind::{Config, Secret};
     const DB: &str = "run/secrets/db.password";
     const APP: &str = "etc/app/app.conf";
@@ -86,39 +89,39 @@ fn a_tasks_files_follow_their_versions_and_leave_with_it() {
     let hup = OnChange::Signal("HUP".into());
     let config = ContentFile { target: format!("/{APP}"), on_change: hup, ..file("app") };
     serve(&nodes[0], &nodes[1], vec![secret], vec![config]);
-    nodes[1].until("the container has its secret", |node| has(node, DB, "one"));
-    assert!(has(&nodes[1], APP, "web one ."), "the template is filled in");
+    nodes[1].until("the container has its secret", |node| file_equals(node, DB, "one"));
+    assert!(file_equals(&nodes[1], APP, "web one ."), "the template is filled in");
     // A task that does not run yet would be replaced.
     nodes[0].until("the managers know that it runs", |node| {
         node.rswarm(&["service", "ps", "web", "--format", "{{.CurrentState}}"]).out.starts_with("Running")
     });
-    let first = root(&nodes[1]).expect("it runs");
-    let found = fs::metadata(first.join(DB)).expect("it is there");
+    let first = root(&nodes[1]).expect("the process is running");
+    let found = fs::metadata(first.join(DB)).expect("the path exists");
     assert_eq!((found.uid(), found.gid(), found.mode() & 0o7777), (33, 34, 0o440));
 
     update(&nodes[0], Config, "app", "in place {{.Service.Name}}");
-    nodes[1].until("the file has changed", |node| has(node, APP, "in place web"));
-    // A daemon that comes back finds the containers' files, and changes them as the first one did.
+    nodes[1].until("the file has changed", |node| file_equals(node, APP, "in place web"));
+    // A restarted daemon finds the containers' files and can still update them.
     nodes[1].stop();
     nodes[1].start();
-    assert!(has(&nodes[1], DB, "one") && has(&nodes[1], APP, "in place web"));
+    assert!(file_equals(&nodes[1], DB, "one") && file_equals(&nodes[1], APP, "in place web"));
     update(&nodes[0], Config, "app", "again");
-    nodes[1].until("the file has changed again", |node| has(node, APP, "again"));
+    nodes[1].until("the file has changed again", |node| file_equals(node, APP, "again"));
     assert_eq!(root(&nodes[1]), Some(first.clone()), "the task was replaced");
 
     update(&nodes[0], Secret, "db.password", "two");
-    nodes[1].until("another task has the new secret", |node| has(node, DB, "two"));
+    nodes[1].until("another task has the new secret", |node| file_equals(node, DB, "two"));
     assert_ne!(root(&nodes[1]), Some(first));
 
-    nodes[0].rswarm(&["service", "rm", "web"]).done();
+    nodes[0].rswarm(&["service", "rm", "web"]).success();
     nodes[1].until("nothing is left in memory", |node| {
-        let place = node.sandbox.path(&node.name);
-        !place.join("payloads").exists() && !place.join("containers/.memory").exists()
+        let run_dir = node.sandbox.path(&node.name);
+        !run_dir.join("payloads").exists() && !run_dir.join("containers/.memory").exists()
     });
 }
 
 #[test]
-fn a_repeated_update_has_the_answer_of_the_first() {
+fn a_retried_update_returns_the_original_response() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
     let (node, kind) = (&nodes[0], pb::ContentKind::Config);
@@ -130,8 +133,8 @@ fn a_repeated_update_has_the_answer_of_the_first() {
         let update = pb::UpdateContentRequest { kind, content, payload, ..Default::default() };
         let mut request = tonic::Request::new(update);
         request.metadata_mut().insert(REQUEST_ID, "0".repeat(32).parse().expect("digits"));
-        let response = node.ask(async |mut client| client.control.update_content(request).await);
-        response.expect("it is admitted").into_inner()
+        let response = node.call(async |mut client| client.control.update_content(request).await);
+        response.expect("the request is accepted").into_inner()
     };
     let first = send();
     assert!(first.changed && first.services == ["web"], "{first:?}");
@@ -153,47 +156,50 @@ fn a_task_without_a_usable_template_fails_with_the_file_and_the_placeholder() {
 #[test]
 fn nodes_that_never_logged_in_pull_with_the_clusters_credentials() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
     let (image, _) = registry.offer("x", "1", &[Layer::new().file("what", "vault").end()]);
     registry.guard(Auth::Basic("Basic dTpw".into()));
     let nodes = cluster(&sandbox, 1, 1);
     let address = registry.address.to_string();
     create(&nodes[0], pb::ContentKind::Credential, &address, r#"{"username":"u","password":"p"}"#);
     let name = format!("{address}/x:1");
-    let words = ["service", "create", "-d", "--restart-condition", "none", "--mode", "global", "--name", "x"];
-    let created = nodes[0].rswarm(&[&words[..], &[&*name]].concat());
+    let args = ["service", "create", "-d", "--restart-condition", "none", "--mode", "global", "--name", "x"];
+    let created = nodes[0].rswarm(&[&args[..], &[&*name]].concat());
     assert!(created.err.contains(&format!("is {}, from {address}", &image.as_str()[..19])), "{created}");
-    created.done();
+    created.success();
     for node in &nodes {
-        node.until("it has the image", |node| node.rswarm(&["image", "inspect", image.as_str()]).code == 0);
+        node.until("the node has the image", |node| {
+            node.rswarm(&["image", "inspect", image.as_str()]).code == 0
+        });
     }
 }
 
 #[test]
-fn a_planned_update_names_bytes_without_containing_them() {
+fn a_plan_references_a_secret_without_containing_it() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
     let node = &nodes[0];
     create(node, pb::ContentKind::Secret, "key", "one");
     serve(node, node, vec![file("key")], Vec::new());
-    node.until("the container has its secret", |node| has(node, "run/secrets/key", "one"));
+    node.until("the container has its secret", |node| file_equals(node, "run/secrets/key", "one"));
     let text = sandbox.path("text");
-    fs::write(&text, CANARY).expect("it is written");
-    let output = node.rswarm(&["secret", "update", "--dry-run", "key", text.to_str().expect("text")]).done();
+    fs::write(&text, CANARY).expect("the file is writable");
+    let output =
+        node.rswarm(&["secret", "update", "--dry-run", "key", text.to_str().expect("text")]).success();
     assert!(output.contains("~ secret key\n    ~ version: 1 → 2") && output.contains("web.1"), "{output}");
 
     let (kind, payload) = (pb::ContentKind::Secret.into(), payload(node, CANARY));
     let request = pb::UpdateContentRequest { kind, content: "key".into(), payload, ..Default::default() };
     let planned = pb::PlannedRequest { what: Some(What::UpdateContent(request)) };
-    let rehearsed = node.ask(async |mut client| client.diagnostics.rehearse(planned).await);
-    let plan = rehearsed.expect("it is admitted").into_inner().plan;
+    let dry_run = node.call(async |mut client| client.diagnostics.rehearse(planned).await);
+    let plan = dry_run.expect("the request is accepted").into_inner().plan;
     assert!(!contains(&plan, CANARY), "the plan shows the secret");
-    assert!(has(node, "run/secrets/key", "one"), "a dry run changes nothing");
+    assert!(file_equals(node, "run/secrets/key", "one"), "a dry run changes nothing");
     let applied =
-        node.ask(async |mut client| client.diagnostics.apply_plan(pb::ApplyPlanRequest { plan }).await);
-    let updated = applied.expect("the plan still holds").into_inner().content.expect("a content");
+        node.call(async |mut client| client.diagnostics.apply_plan(pb::ApplyPlanRequest { plan }).await);
+    let updated = applied.expect("the plan still holds").into_inner().content.expect("the updated secret");
     assert_eq!(updated.services, ["web"]);
-    node.until("another task has the new secret", |node| has(node, "run/secrets/key", CANARY));
+    node.until("another task has the new secret", |node| file_equals(node, "run/secrets/key", CANARY));
 }
 
 const CANARY: &str = "canary-that-only-one-task-may-see";
@@ -205,27 +211,27 @@ fn a_secret_is_only_where_a_task_needs_it() {
     let capture = Capture::start(&sandbox, |packet| contains(packet, CANARY));
     create(&nodes[0], pb::ContentKind::Secret, "canary", CANARY);
     serve(&nodes[0], &nodes[1], vec![file("canary")], Vec::new());
-    nodes[1].until("the container has its secret", |node| has(node, "run/secrets/canary", CANARY));
+    nodes[1].until("the container has its secret", |node| file_equals(node, "run/secrets/canary", CANARY));
 
-    assert!(remembers(&nodes[0], CANARY), "the managers have it, or the search finds nothing");
-    assert!(!remembers(&nodes[2], CANARY), "a node without such a task has it in memory");
-    let daemon = format!("/proc/{}", nodes[1].child.as_ref().expect("it runs").id());
-    let task = root(&nodes[1]).expect("it runs");
+    assert!(memory_contains(&nodes[0], CANARY), "the search must find the secret on a manager");
+    assert!(!memory_contains(&nodes[2], CANARY), "a node without such a task has it in memory");
+    let daemon = format!("/proc/{}", nodes[1].child.as_ref().expect("the process is running").id());
+    let task = root(&nodes[1]).expect("the process is running");
     assert!(!dumps_memory(Path::new(&daemon)), "a core dump of the daemon would show it");
     assert!(dumps_memory(task.parent().expect("a process")), "containers are dumped as usual");
-    let mut holding = Vec::new();
-    holders(sandbox.directory.path(), &mut holding);
-    assert!(holding.is_empty(), "it is on the disk: {holding:?}");
-    for message in [
+    let mut leaks = Vec::new();
+    find_canary_files(sandbox.directory.path(), &mut leaks);
+    assert!(leaks.is_empty(), "the secret is on disk: {leaks:?}");
+    for args in [
         &["service", "inspect", "web"][..],
         &["service", "ps", "--no-trunc", "web"],
         &["service", "logs", "web"],
         &["events", "--since", "1h"],
     ] {
-        let ran = nodes[0].rswarm(message);
-        assert!(ran.code == 0 && !ran.out.contains(CANARY) && !ran.err.contains(CANARY), "{ran}");
+        let result = nodes[0].rswarm(args);
+        assert!(result.code == 0 && !result.out.contains(CANARY) && !result.err.contains(CANARY), "{result}");
     }
-    assert_eq!(capture.found(), 0, "it crosses the links between nodes in the clear");
+    assert_eq!(capture.found(), 0, "the secret was sent in plaintext");
     sandbox.inside(async |_| {
         let socket = UdpSocket::bind("127.0.0.1:0").expect("a socket");
         socket.send_to(CANARY.as_bytes(), "127.0.0.1:9").expect("loopback is up");
@@ -237,19 +243,19 @@ fn a_secret_is_only_where_a_task_needs_it() {
         with_bytes: true,
         ..Default::default()
     };
-    let listed = nodes[0].ask(async |mut client| client.control.list_contents(request).await);
-    let listed = listed.expect("it is answered").into_inner();
+    let listed = nodes[0].call(async |mut client| client.control.list_contents(request).await);
+    let listed = listed.expect("the request succeeds").into_inner();
     assert_eq!((listed.contents.len(), listed.bytes.len()), (1, 0));
 }
 
 #[test]
-fn a_certificate_is_only_on_nodes_that_answer_http() {
+fn a_certificate_is_only_on_nodes_that_serve_http() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 2);
-    let silent = nodes[2].node_id();
-    nodes[0].rswarm(&["node", "update", "--http=false", &silent]).done();
-    let made = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a certificate");
-    let text = format!("{CANARY}\n{}{}", made.cert.pem(), made.signing_key.serialize_pem());
+    let without_http = nodes[2].node_id();
+    nodes[0].rswarm(&["node", "update", "--http=false", &without_http]).success();
+    let generated = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a certificate");
+    let text = format!("{CANARY}\n{}{}", generated.cert.pem(), generated.signing_key.serialize_pem());
     let request = pb::CreateContentRequest {
         kind: pb::ContentKind::Secret.into(),
         name: "a.test".into(),
@@ -257,23 +263,25 @@ fn a_certificate_is_only_on_nodes_that_answer_http() {
         payload: payload(&nodes[0], &text),
         ..Default::default()
     };
-    nodes[0].ask(async |mut client| client.control.create_content(request).await).expect("it is admitted");
+    nodes[0]
+        .call(async |mut client| client.control.create_content(request).await)
+        .expect("the request is accepted");
     let create = ["service", "create", "-q", "--name", "web", "--http", "a.test", "rswarm/demo"];
-    nodes[0].rswarm(&create).done();
+    nodes[0].rswarm(&create).success();
     // Once a later task runs there, the node has everything that the leader had for it before.
-    let constraint = format!("node.id=={silent}");
+    let constraint = format!("node.id=={without_http}");
     let create = ["service", "create", "-q", "--name", "late", "--constraint", &constraint, "rswarm/demo"];
-    nodes[0].rswarm(&create).done();
-    assert!(remembers(&nodes[0], CANARY), "the managers have it, or the search finds nothing");
-    assert!(!remembers(&nodes[2], CANARY), "a node without a gateway has it in memory");
-    let mut holding = Vec::new();
-    holders(sandbox.directory.path(), &mut holding);
-    assert!(holding.is_empty(), "it is on the disk: {holding:?}");
+    nodes[0].rswarm(&create).success();
+    assert!(memory_contains(&nodes[0], CANARY), "the search must find the secret on a manager");
+    assert!(!memory_contains(&nodes[2], CANARY), "a node without a gateway has it in memory");
+    let mut leaks = Vec::new();
+    find_canary_files(sandbox.directory.path(), &mut leaks);
+    assert!(leaks.is_empty(), "the secret is on disk: {leaks:?}");
 }
 
 /// Whether core dumps of a process contain its own memory.
 fn dumps_memory(process: &Path) -> bool {
-    let kinds = fs::read_to_string(process.join("coredump_filter")).expect("it runs");
+    let kinds = fs::read_to_string(process.join("coredump_filter")).expect("the process is running");
     u32::from_str_radix(kinds.trim(), 16).expect("a number") & 1 == 1
 }
 
@@ -282,16 +290,16 @@ fn contains(bytes: &[u8], text: &str) -> bool {
     bytes.windows(text.len()).any(|part| part[0] == text[0] && part == text)
 }
 
-/// The files on the room's disk that contain the canary. Mounts in the room are not on the disk, and images are older
-/// than the canary.
-fn holders(directory: &Path, found: &mut Vec<PathBuf>) {
-    let disk = fs::metadata(directory).expect("it is there").dev();
+/// Collects the files in the sandbox that contain the canary. Skips mounts, which are not on disk, and images, which
+/// predate the canary.
+fn find_canary_files(directory: &Path, found: &mut Vec<PathBuf>) {
+    let disk = fs::metadata(directory).expect("the path exists").dev();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         // Files come and go while the daemons run.
         let Ok(data) = entry.metadata() else { continue };
         if data.is_dir() {
             if data.dev() == disk && entry.file_name() != "images" {
-                holders(&entry.path(), found);
+                find_canary_files(&entry.path(), found);
             }
         } else if data.is_file() && fs::read(entry.path()).is_ok_and(|bytes| contains(&bytes, CANARY)) {
             found.push(entry.path());
@@ -300,15 +308,15 @@ fn holders(directory: &Path, found: &mut Vec<PathBuf>) {
 }
 
 /// Whether a node's daemon has the text in its memory.
-fn remembers(node: &Node<'_>, text: &str) -> bool {
-    const STEP: usize = 1 << 20;
-    let pid = node.child.as_ref().expect("it runs").id();
-    let maps = fs::read_to_string(format!("/proc/{pid}/maps")).expect("it runs");
+fn memory_contains(node: &Node<'_>, text: &str) -> bool {
+    const CHUNK_BYTES: usize = 1 << 20;
+    let pid = node.child.as_ref().expect("the process is running").id();
+    let maps = fs::read_to_string(format!("/proc/{pid}/maps")).expect("the process is running");
     let memory = File::open(format!("/proc/{pid}/mem")).expect("it is a child of this process");
-    let empty = vec![0; STEP + text.len()];
+    let empty = vec![0; CHUNK_BYTES + text.len()];
     let mut part = empty.clone();
-    let mut has = |first: u64, last: u64| {
-        (first..last).step_by(STEP).any(|at| {
+    let mut file_equals = |first: u64, last: u64| {
+        (first..last).step_by(CHUNK_BYTES).any(|at| {
             let wanted = part.len().min((last - at) as usize);
             // Some of it may be gone by now.
             let count = memory.read_at(&mut part[..wanted], at).unwrap_or(0);
@@ -318,6 +326,6 @@ fn remembers(node: &Node<'_>, text: &str) -> bool {
     maps.lines().filter(|line| line.contains(" rw")).any(|line| {
         let range = line.split(' ').next().and_then(|range| range.split_once('-')).expect("a range");
         let number = |text| u64::from_str_radix(text, 16).expect("an address");
-        has(number(range.0), number(range.1))
+        file_equals(number(range.0), number(range.1))
     })
 }

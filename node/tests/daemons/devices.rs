@@ -1,5 +1,4 @@
-//! Tests of devices that a node's CDI files define, from the file to the program that gets them, and of
-//! containers with another runtime, from the daemon's configuration on.
+//! CDI devices, from a node's spec files to the container, with the built-in runtime and an external one.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,8 +7,8 @@ use std::path::Path;
 
 use crate::sandbox::{Node, Sandbox};
 
-/// A node whose CDI files define two devices, with `output` in its configuration.
-fn node<'room>(sandbox: &'room Sandbox, output: &str) -> Node<'room> {
+/// A node whose CDI files define two devices, with `extra_config` in its configuration.
+fn node<'sandbox>(sandbox: &'sandbox Sandbox, extra_config: &str) -> Node<'sandbox> {
     let mut node = sandbox.machine("n1");
     let directory = sandbox.path("cdi");
     fs::create_dir(&directory).expect("a directory");
@@ -29,56 +28,56 @@ fn node<'room>(sandbox: &'room Sandbox, output: &str) -> Node<'room> {
         "devices": [device("a"), device("b")],
     });
     fs::write(directory.join("things.json"), file.to_string()).expect("a file");
-    let text = format!("{output}\ncdi-spec-dirs = [{directory:?}]\n");
+    let text = format!("{extra_config}\ncdi-spec-dirs = [{directory:?}]\n");
     fs::write(node.config(), text).expect("a file");
     node.start();
-    node.init("127.0.0.1").done();
+    node.init("127.0.0.1").success();
     node
 }
 
-fn create(node: &Node<'_>, name: &str, words: &[&str]) {
-    let all = [&["service", "create", "-q", "--name", name], words, &["rswarm/demo"]].concat();
-    node.rswarm(&all).done();
+fn create(node: &Node<'_>, name: &str, args: &[&str]) {
+    let all = [&["service", "create", "-q", "--name", name], args, &["rswarm/demo"]].concat();
+    node.rswarm(&all).success();
 }
 
 /// The process id of a task's first process.
-fn process(node: &Node<'_>, task: &str) -> i32 {
-    let text = node.rswarm(&["top", task]).done();
+fn task_pid(node: &Node<'_>, task: &str) -> i32 {
+    let text = node.rswarm(&["top", task]).success();
     let line = text.lines().nth(1).expect("a process");
-    line.split_whitespace().nth(1).and_then(|word| word.parse().ok()).expect("its number")
+    line.split_whitespace().nth(1).and_then(|word| word.parse().ok()).expect("a PID")
 }
 
 fn environment(pid: i32) -> BTreeMap<String, String> {
-    let bytes = fs::read(format!("/proc/{pid}/environ")).expect("it runs");
+    let bytes = fs::read(format!("/proc/{pid}/environ")).expect("the process is running");
     let text = String::from_utf8_lossy(&bytes).into_owned();
     text.split('\0').filter_map(|entry| entry.split_once('=')).map(|(a, b)| (a.into(), b.into())).collect()
 }
 
 /// Checks that the process has one device and not the other.
-fn has(pid: i32, name: &str, other: &str) {
+fn assert_has_device(pid: i32, name: &str, other: &str) {
     let root = format!("/proc/{pid}/root");
     let device = fs::metadata(format!("{root}/dev/thing-{name}")).expect("the device");
     assert_eq!(device.rdev(), fs::metadata("/dev/null").expect("a device").rdev());
     assert!(!Path::new(&format!("{root}/dev/thing-{other}")).exists());
-    assert!(Path::new(&format!("{root}/driver/bin")).exists(), "what all devices of the file need");
+    assert!(Path::new(&format!("{root}/driver/bin")).exists(), "the spec's shared mount is missing");
     assert_eq!(environment(pid)["THING"], name);
 }
 
-fn devices_are_given_by_name_and_by_number(node: &Node<'_>) {
-    let rendered = node.rswarm(&["node", "inspect", "--pretty", "self"]).done();
+fn check_devices_by_name_and_by_count(node: &Node<'_>) {
+    let rendered = node.rswarm(&["node", "inspect", "--pretty", "self"]).success();
     for line in ["Device:\t\texample.com/thing=a", "Generic:\t\texample.com/thing=b"] {
         assert!(rendered.contains(line), "{rendered}");
     }
     create(node, "named", &["--device", "example.com/thing=b"]);
-    has(process(node, "named.1"), "b", "a");
-    // A device that was reserved by number belongs to one task at a time.
+    assert_has_device(task_pid(node, "named.1"), "b", "a");
+    // A device that was reserved by count belongs to one task at a time.
     create(node, "counted", &["--generic-resource", "example.com/thing=1", "--replicas", "2"]);
     let given: Vec<String> = ["counted.1", "counted.2"]
         .into_iter()
         .map(|task| {
-            let pid = process(node, task);
+            let pid = task_pid(node, task);
             let name = environment(pid)["THING"].clone();
-            has(pid, &name, if name == "a" { "b" } else { "a" });
+            assert_has_device(pid, &name, if name == "a" { "b" } else { "a" });
             name
         })
         .collect();
@@ -93,13 +92,13 @@ fn devices_are_given_by_name_and_by_number(node: &Node<'_>) {
 }
 
 #[test]
-fn a_device_goes_from_a_file_to_a_program() {
+fn a_cdi_device_reaches_the_container() {
     let Some(sandbox) = Sandbox::open() else { return };
-    devices_are_given_by_name_and_by_number(&node(&sandbox, ""));
+    check_devices_by_name_and_by_count(&node(&sandbox, ""));
 }
 
 #[test]
-fn a_device_goes_to_a_program_with_another_runtime_too() {
+fn a_cdi_device_reaches_the_container_with_runc() {
     let Some(sandbox) = Sandbox::open() else { return };
     let path = std::env::var_os("PATH").unwrap_or_default();
     let Some(runc) = std::env::split_paths(&path).map(|at| at.join("runc")).find(|at| at.is_file()) else {
@@ -107,29 +106,29 @@ fn a_device_goes_to_a_program_with_another_runtime_too() {
         return;
     };
     let node = node(&sandbox, &format!("runtime = {runc:?}"));
-    devices_are_given_by_name_and_by_number(&node);
-    let pid = process(&node, "named.1");
+    check_devices_by_name_and_by_count(&node);
+    let pid = task_pid(&node, "named.1");
     let records = node.state.parent().expect("a directory");
-    assert!(find(records, "runtime/config.json") > 0, "runc has made them");
+    assert!(count_files(records, "runtime/config.json") > 0, "runc did not create the containers");
     // `exec` uses the shim's connection, not the runtime.
-    node.rswarm(&["exec", "named.1", "/rswarm", "version"]).done();
-    node.rswarm(&["service", "rm", "named", "counted"]).done();
-    node.until("it has ended", |_| !Path::new(&format!("/proc/{pid}")).exists());
+    node.rswarm(&["exec", "named.1", "/rswarm", "version"]).success();
+    node.rswarm(&["service", "rm", "named", "counted"]).success();
+    node.until("the process has exited", |_| !Path::new(&format!("/proc/{pid}")).exists());
 }
 
 /// The number of files below a directory whose paths end with `end`.
-fn find(directory: &Path, end: &str) -> usize {
+fn count_files(directory: &Path, end: &str) -> usize {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries
         .map(|entry| match entry.file_type() {
-            Ok(kind) if kind.is_dir() => find(&entry.path(), end),
+            Ok(kind) if kind.is_dir() => count_files(&entry.path(), end),
             _ => usize::from(entry.path().ends_with(end)),
         })
         .sum()
 }
 
 #[test]
-fn a_daemon_without_its_runtime_says_so_and_ends() {
+fn a_daemon_exits_with_an_error_if_its_runtime_is_missing() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = sandbox.machine("n1");
     let mut command = node.daemon_command();

@@ -6,7 +6,7 @@ use crate::sandbox::{Node, Sandbox};
 use nix::mount::{MsFlags, mount};
 use std::fs;
 
-fn has(node: &Node<'_>, image: &str) -> bool {
+fn has_image(node: &Node<'_>, image: &str) -> bool {
     node.rswarm(&["image", "inspect", image]).code == 0
 }
 
@@ -15,54 +15,58 @@ fn join_with_small_disk<'a>(manager: &Node<'_>, mut worker: Node<'a>) -> Node<'a
     mount(Some("tmpfs"), &worker.state, Some("tmpfs"), MsFlags::empty(), Some("size=100m"))
         .expect("a small disk");
     worker.start();
-    worker.join(&manager.token("worker"), "127.0.0.1:2377", "127.0.0.2").done();
+    worker.join(&manager.token("worker"), "127.0.0.1:2377", "127.0.0.2").success();
     worker
 }
 
 #[test]
 fn a_filling_disk_loses_unused_images_and_then_receives_no_tasks() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
     let (manager, worker) = (sandbox.manager("n1"), sandbox.machine("n2"));
     let worker = join_with_small_disk(&manager, worker);
-    let there = format!("node.id=={}", worker.node_id());
+    let on_worker = format!("node.id=={}", worker.node_id());
     let create = |name: &str, image: &str| {
-        let options = ["--restart-condition", "none", "--constraint", &there];
+        let options = ["--restart-condition", "none", "--constraint", &on_worker];
         manager
             .rswarm(&[&["service", "create", "-d", "--name", name], &options[..], &[image]].concat())
-            .done();
+            .success();
     };
 
     let [removed, previous, current] = ["removed", "previous", "current"].map(|tag| {
         let (digest, _) = registry.offer("app", tag, &[Layer::new().file("version", tag).end()]);
         let name = format!("{}/app:{tag}", registry.address);
         create(tag, &name);
-        worker.until("it has pulled the image", |node| has(node, digest.as_str()));
+        worker.until("the node has pulled the image", |node| has_image(node, digest.as_str()));
         (name, digest.to_string())
     });
     // Only a rollback of `current` still needs `previous`.
     for image in [&previous.0, &current.0] {
-        manager.rswarm(&["service", "update", "-d", "--replicas", "0", "--image", image, "current"]).done();
+        manager
+            .rswarm(&["service", "update", "-d", "--replicas", "0", "--image", image, "current"])
+            .success();
     }
-    manager.rswarm(&["service", "rm", "removed", "previous"]).done();
+    manager.rswarm(&["service", "rm", "removed", "previous"]).success();
     let archive = sandbox.path("loaded.tar");
     fs::write(&archive, docker_archive(&["loaded:1"], &[Layer::new().file("only", "copy").end()]))
         .expect("a file");
-    worker.rswarm(&["image", "load", "--input", archive.to_str().expect("a path")]).done();
+    worker.rswarm(&["image", "load", "--input", archive.to_str().expect("a path")]).success();
 
     let filler = worker.state.join("filler");
     fs::write(&filler, vec![1; 97 << 20]).expect("it fits");
     manager.until("status reports the disk", |node| {
         node.rswarm(&["status"]).out.contains("receives no new tasks")
     });
-    worker.until("the unused image is gone", |node| !has(node, &removed.1));
-    assert!(has(&worker, &previous.1) && has(&worker, &current.1) && has(&worker, "loaded:1"));
+    worker.until("the unused image is gone", |node| !has_image(node, &removed.1));
+    assert!(
+        has_image(&worker, &previous.1) && has_image(&worker, &current.1) && has_image(&worker, "loaded:1")
+    );
     create("web", "rswarm/demo");
     manager.until("why names the disk", |node| {
         node.rswarm(&["why", "web"]).out.contains("disk pressure on 1 node")
     });
 
-    fs::remove_file(filler).expect("it is there");
+    fs::remove_file(filler).expect("the path exists");
     manager.until("the task runs", |node| {
         node.rswarm(&["service", "ps", "--format", "{{.CurrentState}}", "web"]).out.starts_with("Running")
     });
@@ -71,27 +75,30 @@ fn a_filling_disk_loses_unused_images_and_then_receives_no_tasks() {
 #[test]
 fn a_pull_that_runs_out_of_space_removes_old_revisions_or_is_reported() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
     let (manager, worker) = (sandbox.manager("n1"), sandbox.machine("n2"));
     let worker = join_with_small_disk(&manager, worker);
-    let there = format!("node.id=={}", worker.node_id());
+    let on_worker = format!("node.id=={}", worker.node_id());
     let offer = |tag: &str, mib: usize| {
         let (digest, _) =
             registry.offer("app", tag, &[Layer::new().file("data", &tag.repeat(mib << 20)).end()]);
         (format!("{}/app:{tag}", registry.address), digest.to_string())
     };
-    let deploy = |image: &str| manager.rswarm(&["service", "update", "-d", "--image", image, "app"]).done();
-    // The images have no program, so the tasks fail and pull again.
-    let options = ["--restart-delay", "1s", "--update-failure-action", "continue", "--constraint", &there];
+    let deploy =
+        |image: &str| manager.rswarm(&["service", "update", "-d", "--image", image, "app"]).success();
+    // The images have no executable, so the tasks fail and pull again.
+    let options =
+        ["--restart-delay", "1s", "--update-failure-action", "continue", "--constraint", &on_worker];
     let oldest = offer("1", 30);
     manager
         .rswarm(&[&["service", "create", "-d", "--name", "app"], &options[..], &[&oldest.0]].concat())
-        .done();
-    worker.until("it has pulled the image", |node| has(node, &oldest.1));
+        .success();
+    worker.until("the node has pulled the image", |node| has_image(node, &oldest.1));
     deploy(&offer("2", 1).0);
     let (name, digest) = offer("3", 75);
     deploy(&name);
-    worker.until("the oldest image has made room", |node| has(node, &digest) && !has(node, &oldest.1));
+    worker
+        .until("the oldest image is evicted", |node| has_image(node, &digest) && !has_image(node, &oldest.1));
     deploy(&offer("4", 60).0);
     manager.until("status reports the disk", |node| {
         node.rswarm(&["status"]).out.contains("not enough disk space for image")

@@ -1,4 +1,4 @@
-//! Docker's API on real daemons: asked with plain HTTP, and with the docker command if that is installed.
+//! The Docker API on real daemons, tested with plain HTTP and with the Docker CLI if it is installed.
 
 mod fidelity;
 mod shepherd;
@@ -18,64 +18,64 @@ fn socket(node: &Node<'_>) -> PathBuf {
     node.socket().with_file_name("docker.sock")
 }
 
-/// The status and the body of an answer.
-fn answer(node: &Node<'_>, method: &str, path: &str, body: &Json) -> (u16, Vec<u8>) {
+/// The status and the body of a response.
+fn call(node: &Node<'_>, method: &str, path: &str, body: &Json) -> (u16, Vec<u8>) {
     node.until("Docker's clients can connect", |node| socket(node).exists());
-    let mut stream = UnixStream::connect(socket(node)).expect("it listens");
-    stream.set_read_timeout(Some(TIMEOUT)).expect("a time other than 0");
+    let mut stream = UnixStream::connect(socket(node)).expect("the server listens");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a nonzero timeout");
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    // In this version of HTTP, an answer ends with its connection.
+    // In HTTP/1.0, the server closes the connection after the response.
     let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(request.as_bytes()).expect("it reads");
+    stream.write_all(request.as_bytes()).expect("the write succeeds");
     let mut response = Vec::new();
-    stream.read_to_end(&mut response).expect("it answers");
-    let end = response.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("a head") + 4;
+    stream.read_to_end(&mut response).expect("the daemon responds");
+    let end = response.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("response headers") + 4;
     let head = String::from_utf8_lossy(&response[..end]).into_owned();
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
     (status, response.split_off(end))
 }
 
-/// The JSON of an answer to a request that must succeed.
+/// The JSON of a response to a request that must succeed.
 #[track_caller]
-fn done(node: &Node<'_>, method: &str, path: &str, body: &Json) -> Json {
-    let (status, text) = answer(node, method, path, body);
+fn call_ok(node: &Node<'_>, method: &str, path: &str, body: &Json) -> Json {
+    let (status, text) = call(node, method, path, body);
     let text = String::from_utf8_lossy(&text);
     assert!((200..300).contains(&status), "{method} {path}: {status} {text}");
-    if text.is_empty() { Json::Null } else { serde_json::from_str(&text).expect("it is JSON") }
+    if text.is_empty() { Json::Null } else { serde_json::from_str(&text).expect("valid JSON") }
 }
 
 #[track_caller]
 fn get(node: &Node<'_>, path: &str) -> Json {
-    done(node, "GET", path, &Json::Null)
+    call_ok(node, "GET", path, &Json::Null)
 }
 
 #[track_caller]
-fn rejected(node: &Node<'_>, method: &str, path: &str, body: &Json, expected: u16, detail: &str) {
-    let (status, text) = answer(node, method, path, body);
+fn assert_rejected(node: &Node<'_>, method: &str, path: &str, body: &Json, expected: u16, detail: &str) {
+    let (status, text) = call(node, method, path, body);
     let text = String::from_utf8_lossy(&text);
     assert_eq!(status, expected, "{method} {path}: {text}");
-    let json: Json = serde_json::from_str(&text).expect("it is JSON");
+    let json: Json = serde_json::from_str(&text).expect("valid JSON");
     assert!(json["message"].as_str().is_some_and(|message| message.contains(detail)), "{text}");
 }
 
-/// Filters as a part of an address.
+/// Percent-encodes filters for a query string.
 fn filters(json: &Json) -> String {
     json.to_string().bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
 #[test]
-fn a_daemon_leaves_a_socket_alone_at_which_another_program_answers() {
+fn a_daemon_does_not_take_over_a_socket_in_use() {
     let Some(sandbox) = Sandbox::open() else { return };
     let mut node = sandbox.daemon("n1");
     node.until("Docker's clients can connect", |node| UnixStream::connect(socket(node)).is_ok());
     let mut second = node.daemon_command();
-    let second = sandbox.netns.run(|| second.output()).expect("the namespace is there");
+    let second = sandbox.netns.run(|| second.output()).expect("the namespace exists");
     assert!(!second.expect("the binary runs").status.success(), "both use the same directories");
     assert!(UnixStream::connect(socket(&node)).is_ok(), "the first daemon has lost its socket");
 
     node.stop();
-    assert!(!socket(&node).exists(), "nobody answers there any more");
-    let other = UnixListener::bind(socket(&node)).expect("the place is free");
+    assert!(!socket(&node).exists(), "the socket must be removed");
+    let other = UnixListener::bind(socket(&node)).expect("the path is free");
     node.start();
     node.stop();
     assert!(socket(&node).exists(), "the socket belongs to the other program");
@@ -93,9 +93,9 @@ fn a_service_is_created_changed_and_removed() {
         "TaskTemplate": { "ContainerSpec": { "Image": "rswarm/demo", "Env": ["A=1"] } },
         "Mode": { "Replicated": { "Replicas": 1 } },
     });
-    let created = done(node, "POST", "/v1.41/services/create", &spec);
+    let created = call_ok(node, "POST", "/v1.41/services/create", &spec);
     let id = created["ID"].as_str().expect("an id").to_owned();
-    rejected(node, "POST", "/services/create", &spec, 409, "web");
+    assert_rejected(node, "POST", "/services/create", &spec, 409, "web");
 
     let label = filters(&json!({ "label": { "tier=front": true } }));
     let listed = get(node, &format!("/v1.41/services?status=true&filters={label}"));
@@ -109,42 +109,43 @@ fn a_service_is_created_changed_and_removed() {
     node.until("its task runs", |_| tasks()[0]["Status"]["State"] == "running");
     let task = tasks()[0].clone();
     assert_eq!((task["ServiceID"].as_str(), task["Slot"].as_u64()), (Some(id.as_str()), Some(1)));
-    let at = task["NetworksAttachments"][0]["Addresses"][0].as_str().unwrap_or_default().to_owned();
-    assert!(at.contains('/'), "clients want a mask: {at}");
+    let address = task["NetworksAttachments"][0]["Addresses"][0].as_str().unwrap_or_default().to_owned();
+    assert!(address.contains('/'), "clients want a mask: {address}");
 
     let mut service = get(node, "/services/web?insertDefaults=false");
     let container = &service["Spec"]["TaskTemplate"]["ContainerSpec"];
     assert_eq!((&container["Env"], container.get("StopGracePeriod")), (&json!(["A=1"]), None));
     let update = format!("/services/{id}/update?version={}", service["Version"]["Index"]);
     service["Spec"]["Labels"]["tier"] = json!("back");
-    done(node, "POST", &update, &service["Spec"]);
-    rejected(node, "POST", &update, &service["Spec"], 500, "update out of sequence");
+    call_ok(node, "POST", &update, &service["Spec"]);
+    assert_rejected(node, "POST", &update, &service["Spec"], 500, "update out of sequence");
     let service = get(node, "/services/web");
     assert_eq!(service["Spec"]["Labels"]["tier"], "back");
     assert_eq!(service["PreviousSpec"]["Labels"]["tier"], "front");
     assert_eq!(tasks()[0]["ID"], task["ID"], "a label replaces no task");
-    // For lists, the daemon sends less, and their shared parts are written once.
-    let alone = format!("/tasks/{}", task["ID"].as_str().unwrap_or_default());
-    node.until("the lists show what the objects show alone", |node| {
-        get(node, "/tasks")[0] == get(node, &alone) && get(node, "/services")[0] == get(node, "/services/web")
+    // Lists take a separate code path, which sends less data and serializes shared parts once.
+    let task_path = format!("/tasks/{}", task["ID"].as_str().unwrap_or_default());
+    node.until("list and inspect responses match", |node| {
+        get(node, "/tasks")[0] == get(node, &task_path)
+            && get(node, "/services")[0] == get(node, "/services/web")
     });
 
     let update = format!("/services/{id}/update?rollback=previous&version={}", service["Version"]["Index"]);
-    done(node, "POST", &update, &service["Spec"]);
+    call_ok(node, "POST", &update, &service["Spec"]);
     assert_eq!(get(node, "/services/web")["Spec"]["Labels"]["tier"], "front");
 
-    done(node, "DELETE", "/services/web", &Json::Null);
-    rejected(node, "GET", "/services/web", &Json::Null, 404, "web");
+    call_ok(node, "DELETE", "/services/web", &Json::Null);
+    assert_rejected(node, "GET", "/services/web", &Json::Null, 404, "web");
 }
 
 #[test]
-fn output_comes_in_frames_that_name_their_task() {
+fn log_frames_identify_their_task() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
     let node = &nodes[0];
     let spec = json!({ "Name": "web", "TaskTemplate": { "ContainerSpec": { "Image": "rswarm/demo" } } });
-    done(node, "POST", "/services/create", &spec);
-    let read = |path: &str| answer(node, "GET", path, &Json::Null).1;
+    call_ok(node, "POST", "/services/create", &spec);
+    let read = |path: &str| call(node, "GET", path, &Json::Null).1;
     let has = |output: &[u8], part: &str| String::from_utf8_lossy(output).contains(part);
     let path = "/services/web/logs?stdout=1&stderr=1&details=1&tail=all";
     node.until("its output arrives", |_| has(&read(path), "HTTP on port"));
@@ -156,7 +157,7 @@ fn output_comes_in_frames_that_name_their_task() {
     let id = tasks[0]["ID"].as_str().expect("an id");
     assert!(has(&output, &format!(",com.docker.swarm.task.id={id} ")), "{output:?}");
     assert!(has(&read(&format!("/tasks/{id}/logs?stdout=1&stderr=1")), "HTTP on port"));
-    rejected(node, "GET", "/services/web/logs", &Json::Null, 400, "at least one stream");
+    assert_rejected(node, "GET", "/services/web/logs", &Json::Null, 400, "at least one stream");
 }
 
 #[test]
@@ -165,16 +166,16 @@ fn other_objects_are_created_and_removed() {
     let nodes = cluster(&sandbox, 1, 0);
     let node = &nodes[0];
     let config = |data: &str| json!({ "Name": "site", "Labels": {}, "Data": data });
-    done(node, "POST", "/configs/create", &config("b25l"));
+    call_ok(node, "POST", "/configs/create", &config("b25l"));
     let version = get(node, "/configs/site")["Version"]["Index"].clone();
-    done(node, "POST", &format!("/configs/site/update?version={version}"), &config("dHdv"));
+    call_ok(node, "POST", &format!("/configs/site/update?version={version}"), &config("dHdv"));
     assert_eq!(get(node, "/configs")[0]["Spec"]["Data"], "dHdv", "new data is a new version");
-    done(node, "POST", "/secrets/create", &json!({ "Name": "key", "Data": "aHVudGVyMg==" }));
+    call_ok(node, "POST", "/secrets/create", &json!({ "Name": "key", "Data": "aHVudGVyMg==" }));
     assert_eq!(get(node, "/secrets/key")["Spec"].get("Data"), None, "secrets do not come back");
 
     let network =
         json!({ "Name": "back", "Driver": "overlay", "Labels": { "a": "b" }, "CheckDuplicate": true });
-    let id = done(node, "POST", "/networks/create", &network)["Id"].clone();
+    let id = call_ok(node, "POST", "/networks/create", &network)["Id"].clone();
     assert_eq!(get(node, "/networks/back?verbose=true")["Id"], id);
     let file =
         json!({ "ConfigName": "site", "File": { "Name": "/site", "UID": "0", "GID": "0", "Mode": 292 } });
@@ -186,21 +187,21 @@ fn other_objects_are_created_and_removed() {
         },
         "Mode": { "Replicated": { "Replicas": 0 } },
     });
-    done(node, "POST", "/services/create", &spec);
+    call_ok(node, "POST", "/services/create", &spec);
     assert_eq!(get(node, "/services/web")["Spec"]["TaskTemplate"]["Networks"][0]["Target"], id);
-    assert_eq!(done(node, "POST", "/networks/prune", &Json::Null)["NetworksDeleted"], json!([]));
-    rejected(node, "DELETE", "/configs/site", &Json::Null, 400, "web");
-    done(node, "DELETE", "/services/web", &Json::Null);
+    assert_eq!(call_ok(node, "POST", "/networks/prune", &Json::Null)["NetworksDeleted"], json!([]));
+    assert_rejected(node, "DELETE", "/configs/site", &Json::Null, 400, "web");
+    call_ok(node, "DELETE", "/services/web", &Json::Null);
     for path in ["/configs/site", "/secrets/key", "/networks/back"] {
-        done(node, "DELETE", path, &Json::Null);
-        rejected(node, "GET", path, &Json::Null, 404, "");
+        call_ok(node, "DELETE", path, &Json::Null);
+        assert_rejected(node, "GET", path, &Json::Null, 404, "");
     }
 
-    let volume = done(node, "POST", "/volumes/create", &json!({ "Name": "data", "Labels": { "a": "b" } }));
+    let volume = call_ok(node, "POST", "/volumes/create", &json!({ "Name": "data", "Labels": { "a": "b" } }));
     assert_eq!(volume, get(node, "/volumes/data"));
     assert_eq!(get(node, "/volumes")["Volumes"], json!([volume]));
-    done(node, "DELETE", "/volumes/data", &Json::Null);
-    rejected(node, "DELETE", "/volumes/data", &Json::Null, 404, "data");
+    call_ok(node, "DELETE", "/volumes/data", &Json::Null);
+    assert_rejected(node, "DELETE", "/volumes/data", &Json::Null, 404, "data");
 }
 
 #[test]
@@ -209,7 +210,7 @@ fn images_that_no_registry_has_are_found_on_managers() {
     let nodes = cluster(&sandbox, 2, 0);
     // No registry listens at this address.
     let name = "127.0.0.1:9/box";
-    done(&nodes[1], "POST", &format!("/images/rswarm/demo/tag?repo={name}&tag=1"), &Json::Null);
+    call_ok(&nodes[1], "POST", &format!("/images/rswarm/demo/tag?repo={name}&tag=1"), &Json::Null);
     let digest = |node: &Node<'_>, name: &str| {
         let found = get(node, &format!("/distribution/{name}/json"));
         found["Descriptor"]["digest"].as_str().map(str::to_owned)
@@ -217,7 +218,14 @@ fn images_that_no_registry_has_are_found_on_managers() {
     let found = digest(&nodes[0], &format!("{name}:1"));
     assert!(found.is_some_and(|digest| digest.starts_with("sha256:")));
     assert_eq!(digest(&nodes[0], "rswarm/demo").as_deref(), Some(""), "each node has its own");
-    rejected(&nodes[0], "GET", &format!("/distribution/{name}:2/json"), &Json::Null, 404, "127.0.0.1:9");
+    assert_rejected(
+        &nodes[0],
+        "GET",
+        &format!("/distribution/{name}:2/json"),
+        &Json::Null,
+        404,
+        "127.0.0.1:9",
+    );
 }
 
 #[test]
@@ -236,12 +244,12 @@ fn the_platforms_that_a_client_names_with_a_digest_are_kept() {
         },
         "Mode": { "Replicated": { "Replicas": 0 } },
     });
-    done(node, "POST", "/services/create", &spec);
+    call_ok(node, "POST", "/services/create", &spec);
     let mut service = get(node, "/services/web");
     assert_eq!(service["Spec"]["TaskTemplate"]["Placement"]["Platforms"], platforms);
     service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"] = json!(image("2"));
     let update = format!("/services/web/update?version={}", service["Version"]["Index"]);
-    done(node, "POST", &update, &service["Spec"]);
+    call_ok(node, "POST", &update, &service["Spec"]);
     let task = get(node, "/services/web")["Spec"]["TaskTemplate"].clone();
     assert_eq!(
         (&task["ContainerSpec"]["Image"], &task["Placement"]["Platforms"]),
@@ -250,7 +258,7 @@ fn the_platforms_that_a_client_names_with_a_digest_are_kept() {
 }
 
 #[test]
-fn a_worker_shows_the_cluster_without_secrets_and_refuses_changes() {
+fn a_worker_shows_the_cluster_without_secrets_and_rejects_changes() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 1);
     let (manager, worker) = (&nodes[0], &nodes[1]);
@@ -260,8 +268,8 @@ fn a_worker_shows_the_cluster_without_secrets_and_refuses_changes() {
         "TaskTemplate": { "ContainerSpec": { "Image": "rswarm/demo", "Env": env } },
         "Mode": { "Replicated": { "Replicas": 0 } },
     });
-    done(manager, "POST", "/services/create", &spec);
-    done(manager, "POST", "/configs/create", &json!({ "Name": "site", "Data": "b25l" }));
+    call_ok(manager, "POST", "/services/create", &spec);
+    call_ok(manager, "POST", "/configs/create", &json!({ "Name": "site", "Data": "b25l" }));
     let seen =
         |node: &Node<'_>| get(node, "/services/web")["Spec"]["TaskTemplate"]["ContainerSpec"]["Env"].clone();
     assert_eq!((seen(manager), seen(worker)), (json!(env), json!(["DB_PASSWORD=***", "COLOR=blue"])));
@@ -271,13 +279,13 @@ fn a_worker_shows_the_cluster_without_secrets_and_refuses_changes() {
 
     let service = get(worker, "/services/web");
     let update = format!("/services/web/update?version={}", service["Version"]["Index"]);
-    done(manager, "POST", &update, &service["Spec"]);
+    call_ok(manager, "POST", &update, &service["Spec"]);
     assert_eq!(seen(manager), json!(env), "a hidden value that is written back stays as it is");
 
     let message = "This node is not a swarm manager. This node is a worker";
-    rejected(worker, "POST", "/services/create", &spec, 503, message);
-    rejected(worker, "DELETE", "/services/web", &Json::Null, 503, "127.0.0.1:2377");
-    rejected(worker, "GET", "/swarm", &Json::Null, 503, message);
+    assert_rejected(worker, "POST", "/services/create", &spec, 503, message);
+    assert_rejected(worker, "DELETE", "/services/web", &Json::Null, 503, "127.0.0.1:2377");
+    assert_rejected(worker, "GET", "/swarm", &Json::Null, 503, message);
 }
 
 #[test]
@@ -290,7 +298,7 @@ fn a_worker_reads_the_logs_of_its_own_tasks_and_the_events_of_the_cluster() {
         "TaskTemplate": { "ContainerSpec": { "Image": "rswarm/demo" } },
         "Mode": { "Global": {} },
     });
-    done(manager, "POST", "/services/create", &spec);
+    call_ok(manager, "POST", "/services/create", &spec);
     manager.until("both nodes have a task", |manager| {
         let tasks = get(manager, "/tasks");
         let tasks = tasks.as_array().into_iter().flatten();
@@ -305,7 +313,7 @@ fn a_worker_reads_the_logs_of_its_own_tasks_and_the_events_of_the_cluster() {
     let (own, other) = (task(true), task(false));
 
     let read = |path: &str| {
-        let output = answer(worker, "GET", &format!("{path}?stdout=1&stderr=1&details=1"), &Json::Null).1;
+        let output = call(worker, "GET", &format!("{path}?stdout=1&stderr=1&details=1"), &Json::Null).1;
         String::from_utf8_lossy(&output).into_owned()
     };
     worker.until("its own output arrives", |_| read("/services/web/logs").contains("HTTP on port"));
@@ -314,19 +322,25 @@ fn a_worker_reads_the_logs_of_its_own_tasks_and_the_events_of_the_cluster() {
     assert!(of_own.iter().any(|line| line.contains("HTTP on port")), "{output}");
     assert!(matches!(of_other[..], [note] if note.contains(&other) && note.contains("omitted")), "{output}");
     assert!(read(&format!("/tasks/{own}/logs")).contains("HTTP on port"));
-    let refusal = format!("/tasks/{other}/logs?stdout=1");
-    rejected(worker, "GET", &refusal, &Json::Null, 403, "a worker can only read the logs of its own tasks");
+    let other_logs = format!("/tasks/{other}/logs?stdout=1");
+    assert_rejected(
+        worker,
+        "GET",
+        &other_logs,
+        &Json::Null,
+        403,
+        "a worker can only read the logs of its own tasks",
+    );
 
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a time after 1970").as_secs();
     let wanted = filters(&json!({ "type": ["service"], "event": ["create"] }));
     let path = format!("/events?since=1&until={}&filters={wanted}", now + 1);
-    let report: Json =
-        serde_json::from_slice(&answer(worker, "GET", &path, &Json::Null).1).expect("one event");
+    let report: Json = serde_json::from_slice(&call(worker, "GET", &path, &Json::Null).1).expect("one event");
     assert_eq!(report["Actor"]["Attributes"]["name"], "web");
 }
 
-/// A node for the docker command; nothing if that is not installed.
-struct Docker<'node, 'room>(&'node Node<'room>);
+/// Runs the Docker CLI against a node.
+struct Docker<'node, 'sandbox>(&'node Node<'sandbox>);
 
 impl Docker<'_, '_> {
     fn is_installed() -> bool {
@@ -339,17 +353,17 @@ impl Docker<'_, '_> {
 
     /// The standard output of a command that must succeed.
     #[track_caller]
-    fn run(&self, words: &[&str]) -> String {
+    fn run(&self, args: &[&str]) -> String {
         let Self(node) = self;
         node.until("Docker's clients can connect", |node| socket(node).exists());
         let mut command = Command::new("docker");
-        command.arg("--host").arg(format!("unix://{}", socket(node).display())).args(words);
+        command.arg("--host").arg(format!("unix://{}", socket(node).display())).args(args);
         // The settings of the user who runs the test have no influence.
         command.env("DOCKER_CONFIG", node.sandbox.path("docker"));
         command.env_remove("DOCKER_CONTEXT").env_remove("DOCKER_HOST");
-        let output = command.output().expect("it runs");
-        assert!(output.status.success(), "docker {words:?}: {output:?}");
-        String::from_utf8(output.stdout).expect("it is text")
+        let output = command.output().expect("the process is running");
+        assert!(output.status.success(), "docker {args:?}: {output:?}");
+        String::from_utf8(output.stdout).expect("valid UTF-8")
     }
 }
 
@@ -393,7 +407,7 @@ configs:
     file: ./site.conf
 ";
     fs::write(&file, text).expect("a file");
-    let file = file.to_str().expect("a readable path");
+    let file = file.to_str().expect("a UTF-8 path");
     let deploy = |content: &str| {
         fs::write(&site, content).expect("a file");
         docker.run(&["stack", "deploy", "--resolve-image", "never", "-c", file, "shop"])

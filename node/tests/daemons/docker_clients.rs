@@ -1,5 +1,5 @@
-//! Docker's API, as the programs use it that people run beside their services. bollard, a typed client, makes the calls
-//! of each in their order, and decodes the answers.
+//! The Docker API as third-party tools use it. The typed client bollard replays each tool's calls in order, and decodes
+//! the responses.
 
 mod answers;
 mod dozzle;
@@ -15,32 +15,32 @@ use serde_json::Value as Json;
 use std::collections::HashMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Runs `act` with a client of Docker's API of a node.
-fn with_client(node: &Node<'_>, act: impl AsyncFnOnce(Docker)) {
+/// Runs `action` with a client of Docker's API of a node.
+fn with_client(node: &Node<'_>, action: impl AsyncFnOnce(Docker)) {
     let socket = node.socket().with_file_name("docker.sock");
     node.until("Docker's clients can connect", |_| socket.exists());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        let path = socket.to_str().expect("a readable path");
+        let path = socket.to_str().expect("a UTF-8 path");
         let docker = Docker::connect_with_unix(path, TIMEOUT.as_secs(), API_DEFAULT_VERSION);
         let docker = docker.expect("the socket is there").negotiate_version().await;
-        act(docker.expect("they agree on a version")).await;
+        action(docker.expect("they agree on a version")).await;
     });
 }
 
-/// Asks until there is an answer.
+/// Polls until `request` returns a value.
 async fn until<T>(what: &str, request: impl AsyncFn() -> Option<T>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(response) = request().await {
             return response;
         }
-        assert!(Instant::now() < deadline, "not so in time: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// The answer to a change; nothing if the object has changed since it was read.
+/// The response to an update, or `None` on a version conflict.
 fn accepted<T>(response: Result<T, Error>) -> Option<T> {
     match response {
         Err(error) if error.to_string().contains("update out of sequence") => None,
@@ -56,7 +56,7 @@ fn filters(pairs: &[(&str, &str)]) -> Option<HashMap<String, Vec<String>>> {
     Some(all)
 }
 
-/// The version of an object, for a change of it.
+/// An object's version, for use in an update.
 fn version<T: TryFrom<u64>>(of: Option<ObjectVersion>) -> T {
     let index = of.and_then(|version| version.index).expect("a version");
     T::try_from(index).ok().expect("a small number")
@@ -64,13 +64,13 @@ fn version<T: TryFrom<u64>>(of: Option<ObjectVersion>) -> T {
 
 /// The time in seconds, as clients write it.
 fn now() -> String {
-    SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later").as_secs().to_string()
+    SystemTime::now().duration_since(UNIX_EPOCH).expect("a time after 1970").as_secs().to_string()
 }
 
 /// Creates a service from Docker's JSON, and returns its id.
 async fn create(docker: &Docker, spec: Json) -> String {
     let spec: ServiceSpec = serde_json::from_value(spec).expect("it is a service");
-    let created = docker.create_service(spec, None).await.expect("it is created");
+    let created = docker.create_service(spec, None).await.expect("create succeeds");
     created.id.expect("an id")
 }
 

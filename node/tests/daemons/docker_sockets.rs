@@ -1,5 +1,5 @@
-//! The socket at which a container finds Docker's API, on a worker. The tests are its programs: they connect to it
-//! through the container's root directory.
+//! The Docker API socket inside a container on a worker. The tests connect to it through the container's root
+//! directory.
 
 use crate::sandbox::{Node, Sandbox, TIMEOUT, cluster};
 use serde_json::{Value as Json, json};
@@ -20,12 +20,12 @@ fn root(node: &Node<'_>) -> Option<PathBuf> {
     running.next().filter(|_| running.next().is_none())
 }
 
-/// The status and the body of an answer at the container's socket; nothing if there is none.
-fn answer(node: &Node<'_>, method: &str, path: &str, body: &Json) -> Option<(u16, Json)> {
+/// The status and the body of a response at the container's socket; `None` if there is none.
+fn call(node: &Node<'_>, method: &str, path: &str, body: &Json) -> Option<(u16, Json)> {
     let mut stream = UnixStream::connect(root(node)?.join("run/docker.sock")).ok()?;
     stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    // In this version of HTTP, an answer ends with its connection.
+    // In HTTP/1.0, the server closes the connection after the response.
     let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).ok()?;
     let mut response = String::new();
@@ -36,7 +36,7 @@ fn answer(node: &Node<'_>, method: &str, path: &str, body: &Json) -> Option<(u16
 
 /// The names of the services that the container sees.
 fn services(node: &Node<'_>) -> Option<Vec<String>> {
-    let (status, listed) = answer(node, "GET", "/v1.41/services", &Json::Null)?;
+    let (status, listed) = call(node, "GET", "/v1.41/services", &Json::Null)?;
     let names = listed.as_array()?.iter().filter_map(|service| service["Spec"]["Name"].as_str());
     (status == 200).then(|| names.map(str::to_owned).collect())
 }
@@ -50,21 +50,21 @@ fn a_container_on_a_worker_sees_the_cluster_and_changes_it_only_as_admin() {
     let create =
         ["service", "create", "--name", "watcher", "--constraint", on_worker.as_str(), "--mount", mount];
     let env = ["--env", "DB_PASSWORD=hunter2", "--env", "COLOR=blue", "rswarm/demo"];
-    nodes[0].rswarm(&[&create[..], &env].concat()).done();
+    nodes[0].rswarm(&[&create[..], &env].concat()).success();
     let sees_itself = |node: &Node<'_>| services(node).is_some_and(|names| names == ["watcher"]);
     nodes[1].until("the container sees the cluster", sees_itself);
 
-    let (_, tasks) = answer(&nodes[1], "GET", "/tasks", &Json::Null).expect("an answer");
+    let (_, tasks) = call(&nodes[1], "GET", "/tasks", &Json::Null).expect("a response");
     let env = &tasks[0]["Spec"]["ContainerSpec"]["Env"];
     assert_eq!(env, &json!(["DB_PASSWORD=***", "COLOR=blue"]));
-    let hostname =
-        fs::read_to_string(root(&nodes[1]).expect("it runs").join("etc/hostname")).expect("it has one");
-    let own = answer(&nodes[1], "GET", &format!("/containers/{}/json", hostname.trim()), &Json::Null);
+    let hostname = fs::read_to_string(root(&nodes[1]).expect("the process is running").join("etc/hostname"))
+        .expect("it has one");
+    let own = call(&nodes[1], "GET", &format!("/containers/{}/json", hostname.trim()), &Json::Null);
     assert_eq!(own.map(|(status, _)| status), Some(200), "a container finds itself by its hostname");
     let other = json!({ "Name": "other", "TaskTemplate": { "ContainerSpec": { "Image": "rswarm/demo" } } });
-    let (status, refusal) = answer(&nodes[1], "POST", "/services/create", &other).expect("an answer");
-    let message = refusal["message"].as_str().unwrap_or_default();
-    assert!(status == 403 && message.contains("rswarm.api=admin"), "{status} {refusal}");
+    let (status, error) = call(&nodes[1], "POST", "/services/create", &other).expect("a response");
+    let message = error["message"].as_str().unwrap_or_default();
+    assert!(status == 403 && message.contains("rswarm.api=admin"), "{status} {error}");
 
     let before = root(&nodes[1]);
     nodes[1].stop();
@@ -73,13 +73,13 @@ fn a_container_on_a_worker_sees_the_cluster_and_changes_it_only_as_admin() {
     nodes[1].until("the same path leads to the next daemon", sees_itself);
     assert_eq!(root(&nodes[1]), before, "the container was replaced");
 
-    nodes[0].rswarm(&["service", "update", "--update-monitor", "1s", "--api", "admin", "watcher"]).done();
+    nodes[0].rswarm(&["service", "update", "--update-monitor", "1s", "--api", "admin", "watcher"]).success();
     let creates = |node: &Node<'_>| {
-        answer(node, "POST", "/services/create", &other).is_some_and(|(status, _)| status == 201)
+        call(node, "POST", "/services/create", &other).is_some_and(|(status, _)| status == 201)
     };
     nodes[1].until("an admin creates a service", creates);
-    nodes[0].rswarm(&["service", "rm", "watcher", "other"]).done();
-    nodes[1].until("the socket has left with its container", |node| {
+    nodes[0].rswarm(&["service", "rm", "watcher", "other"]).success();
+    nodes[1].until("the socket is removed with its container", |node| {
         !node.sandbox.path(&node.name).join("containers/.memory").exists()
     });
 }
@@ -91,15 +91,15 @@ fn a_read_only_mount_of_the_real_socket_is_a_viewer_that_sees_no_passwords() {
     let node = &nodes[0];
     let share =
         ["--opt", "type=cifs", "--opt", "device=//127.0.0.1/team", "--opt", "o=username=u,password=hunter2"];
-    node.rswarm(&[&["volume", "create"][..], &share, &["team"]].concat()).done();
+    node.rswarm(&[&["volume", "create"][..], &share, &["team"]].concat()).success();
     let mount = "type=bind,src=/run/rswarm/docker.sock,dst=/run/docker.sock,ro";
     let create = ["service", "create", "--name", "watcher", "--mount", mount];
-    node.rswarm(&[&create[..], &["--env", "DSN=host=db password=hunter2", "rswarm/demo"]].concat()).done();
+    node.rswarm(&[&create[..], &["--env", "DSN=host=db password=hunter2", "rswarm/demo"]].concat()).success();
     node.until("the container sees the cluster", |node| services(node).is_some());
     for path in ["/services", "/tasks", "/containers/watcher.1/json", "/volumes", "/v1.41/system/df"] {
-        let (_, json) = answer(node, "GET", path, &Json::Null).expect("a response");
+        let (_, json) = call(node, "GET", path, &Json::Null).expect("a response");
         assert!(json.to_string().contains("***") && !json.to_string().contains("hunter2"), "{path}: {json}");
     }
-    let created = answer(node, "POST", "/networks/create", &json!({ "Name": "front" }));
+    let created = call(node, "POST", "/networks/create", &json!({ "Name": "front" }));
     assert_eq!(created.map(|(status, _)| status), Some(403));
 }

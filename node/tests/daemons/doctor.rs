@@ -6,7 +6,7 @@ use std::io::Read as _;
 use std::net::TcpListener;
 
 fn occupy(sandbox: &Sandbox, addr: &str) -> TcpListener {
-    sandbox.netns.run(|| TcpListener::bind(addr)).expect("the namespace is there").expect("a free port")
+    sandbox.netns.run(|| TcpListener::bind(addr)).expect("the namespace exists").expect("a free port")
 }
 
 #[test]
@@ -14,7 +14,7 @@ fn a_machine_without_a_daemon_is_checked() {
     let Some(sandbox) = Sandbox::open() else { return };
     let machine = sandbox.machine("n1");
     let doctor = || machine.rswarm(&["doctor", "--egress-target", "192.0.2.1:443"]);
-    let healthy = doctor().done();
+    let healthy = doctor().success();
     for line in ["ok       kernel", "ok       cgroups", "ok       clock", "ok       ports", "warning  egress"]
     {
         assert!(healthy.contains(line), "{line}: {healthy}");
@@ -32,7 +32,7 @@ fn a_machine_without_a_daemon_is_checked() {
 fn ports_that_another_program_holds_appear_in_the_status_until_they_are_free() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = sandbox.manager("n1");
-    node.rswarm(&["status", "--check"]).done();
+    node.rswarm(&["status", "--check"]).success();
     let others = [occupy(&sandbox, "127.0.0.53:8093"), occupy(&sandbox, "127.0.0.1:80")];
     let created = node.rswarm(&[
         "service",
@@ -55,7 +55,7 @@ fn ports_that_another_program_holds_appear_in_the_status_until_they_are_free() {
             && status.out.contains("8093")
             && status.out.contains("gateway cannot listen on 0.0.0.0:80")
     });
-    node.rswarm(&["status", "--check=outage"]).done();
+    node.rswarm(&["status", "--check=outage"]).success();
     assert_eq!(node.rswarm(&["doctor"]).code, 1);
     drop(others);
     node.until("the problems are gone", |node| node.rswarm(&["status", "--check"]).code == 0);
@@ -68,7 +68,7 @@ fn a_wrong_clock_of_a_worker_appears_on_the_manager() {
     let clock = sandbox.path("clock");
     fs::write(&clock, (-3 * 3_600_000).to_string()).expect("a file");
     worker.start_with(|daemon| daemon.env("RSWARM_LAB_CLOCK", &clock));
-    worker.join(&manager.token("worker"), "127.0.0.1:2377", "127.0.0.2").done();
+    worker.join(&manager.token("worker"), "127.0.0.1:2377", "127.0.0.2").success();
     manager.until("status reports the clock", |node| {
         node.rswarm(&["status"]).out.contains("about 3 hours ahead")
     });
@@ -91,11 +91,11 @@ fn an_obsolete_key_is_accepted_with_a_warning() {
 fn the_support_archive_has_the_status_and_no_secrets() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = &cluster(&sandbox, 1, 0)[0];
-    node.rswarm(&["service", "create", "-q", "--name", "web", "-e", "DSN=hunter2", "rswarm/demo"]).done();
+    node.rswarm(&["service", "create", "-q", "--name", "web", "-e", "DSN=hunter2", "rswarm/demo"]).success();
     let token = node.token("manager");
     fs::write(node.state.join("daemon.log"), format!("a marker, and {token}\n")).expect("a file");
     let path = sandbox.path("support.tar.gz");
-    node.rswarm(&["doctor", "--bundle", path.to_str().expect("a path")]).done();
+    node.rswarm(&["doctor", "--bundle", path.to_str().expect("a path")]).success();
     let mut bytes = Vec::new();
     flate2::read::GzDecoder::new(File::open(&path).expect("an archive"))
         .read_to_end(&mut bytes)

@@ -17,7 +17,7 @@ fn add_network(sandbox: &Sandbox, name: &str, address: &str, prefix: u8) {
 
 fn subnet(node: &Node<'_>, network: &str) -> String {
     let format = "{{(index .IPAM.Config 0).Subnet}}";
-    node.rswarm(&["network", "inspect", "--format", format, network]).done().trim().to_owned()
+    node.rswarm(&["network", "inspect", "--format", format, network]).success().trim().to_owned()
 }
 
 fn get(sandbox: &Sandbox, addr: &str) -> String {
@@ -28,7 +28,7 @@ fn get(sandbox: &Sandbox, addr: &str) -> String {
         let mut response = String::new();
         stream.read_to_string(&mut response).map(|_| response)
     };
-    sandbox.netns.run(get).expect("the namespace is there").unwrap_or_default()
+    sandbox.netns.run(get).expect("the namespace exists").unwrap_or_default()
 }
 
 #[test]
@@ -38,10 +38,10 @@ fn networks_avoid_the_hosts_routes_and_the_default_network_can_move() {
     let node = sandbox.daemon("n1");
     let init = |pool| node.rswarm(&["init", "--listen-addr", "127.0.0.1:2377", "--default-addr-pool", pool]);
     init("10.0.128.0/20").rejected(1, &["route 10.0.0.0/16"]);
-    init("10.0.0.0/8").done();
-    node.rswarm(&["network", "create", "backend"]).done();
+    init("10.0.0.0/8").success();
+    node.rswarm(&["network", "create", "backend"]).success();
     assert_eq!([subnet(&node, "default"), subnet(&node, "backend")], ["10.1.0.0/16", "10.2.0.0/24"]);
-    node.rswarm(&["status", "--check"]).done();
+    node.rswarm(&["status", "--check"]).success();
 
     add_network(&sandbox, "vpn", "10.1.7.2", 24);
     let doctor = node.rswarm(&["doctor"]);
@@ -50,11 +50,11 @@ fn networks_avoid_the_hosts_routes_and_the_default_network_can_move() {
         let status = node.rswarm(&["status", "--check"]);
         status.code == 1 && status.out.contains("rswarm network update --subnet auto default")
     });
-    node.rswarm(&["network", "update", "--subnet", "auto", "default"]).done();
+    node.rswarm(&["network", "update", "--subnet", "auto", "default"]).success();
     assert_eq!(subnet(&node, "default"), "10.3.0.0/16");
-    node.rswarm(&["status", "--check"]).done();
+    node.rswarm(&["status", "--check"]).success();
 
-    node.rswarm(&["service", "create", "-q", "--name", "web", "-p", "8080:80", "rswarm/demo"]).done();
+    node.rswarm(&["service", "create", "-q", "--name", "web", "-p", "8080:80", "rswarm/demo"]).success();
     assert!(get(&sandbox, "127.0.0.1:8080").starts_with("HTTP/1.1 200"));
     let updated = node.rswarm(&[
         "update",
@@ -64,7 +64,7 @@ fn networks_avoid_the_hosts_routes_and_the_default_network_can_move() {
         "26",
     ]);
     assert!(updated.code == 0 && updated.err.contains("keeps its subnet 10.3.0.0/16"), "{updated}");
-    node.rswarm(&["network", "create", "later"]).done();
+    node.rswarm(&["network", "create", "later"]).success();
     assert_eq!(subnet(&node, "later"), "172.30.0.0/26");
 }
 
@@ -72,14 +72,14 @@ fn networks_avoid_the_hosts_routes_and_the_default_network_can_move() {
 fn a_node_behind_nat_runs_tasks_and_survives_a_restart() {
     let Some(sandbox) = Sandbox::open() else { return };
     let mut node = sandbox.daemon("n1");
-    node.rswarm(&["init", "--advertise-addr", "203.0.113.9"]).done();
-    node.rswarm(&["service", "create", "-q", "--name", "web", "-p", "8080:80", "rswarm/demo"]).done();
+    node.rswarm(&["init", "--advertise-addr", "203.0.113.9"]).success();
+    node.rswarm(&["service", "create", "-q", "--name", "web", "-p", "8080:80", "rswarm/demo"]).success();
     assert!(get(&sandbox, "127.0.0.1:8080").starts_with("HTTP/1.1 200"));
     node.stop();
     node.start();
-    node.rswarm(&["service", "scale", "-q", "web=2"]).done();
-    node.rswarm(&["exec", "web.2", "/rswarm", "version"]).done();
-    assert_eq!(node.rswarm(&["status", "--format", "{{.Addr}}"]).done(), "203.0.113.9:2377\n");
+    node.rswarm(&["service", "scale", "-q", "web=2"]).success();
+    node.rswarm(&["exec", "web.2", "/rswarm", "version"]).success();
+    assert_eq!(node.rswarm(&["status", "--format", "{{.Addr}}"]).success(), "203.0.113.9:2377\n");
 }
 
 #[test]
@@ -87,16 +87,16 @@ fn nodes_advertise_ipv6_and_serve_clients_of_both_families() {
     let Some(sandbox) = Sandbox::open() else { return };
     let (manager, worker) = (sandbox.daemon("n1"), sandbox.daemon("n2"));
     manager.rswarm(&["init", "--advertise-addr", "::1", "--listen-addr", "127.0.0.1"]).rejected(1, &["IPv6"]);
-    manager.rswarm(&["init", "--advertise-addr", "::1"]).done();
+    manager.rswarm(&["init", "--advertise-addr", "::1"]).success();
     let create =
         ["service", "create", "-q", "--name", "web", "-p", "8080:80", "--http", "a.test", "rswarm/demo"];
-    manager.rswarm(&create).done();
+    manager.rswarm(&create).success();
     for addr in ["127.0.0.1:80", "[::1]:80", "127.0.0.1:8080", "[::1]:8080"] {
         manager.until(addr, |_| get(&sandbox, addr).starts_with("HTTP/1.1 200"));
     }
-    manager.rswarm(&["service", "rm", "web"]).done();
+    manager.rswarm(&["service", "rm", "web"]).success();
     worker
         .rswarm(&["join", "--token", &manager.token("worker"), "--listen-addr", "0.0.0.0:2378", "::1"])
-        .done();
-    assert_eq!(worker.rswarm(&["status", "--format", "{{.Addr}}"]).done(), "[::1]:2378\n");
+        .success();
+    assert_eq!(worker.rswarm(&["status", "--format", "{{.Addr}}"]).success(), "[::1]:2378\n");
 }

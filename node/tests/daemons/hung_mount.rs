@@ -25,8 +25,10 @@ fn hang(directory: &Path) -> Option<File> {
 }
 
 fn blocked_threads(node: &Node<'_>) -> usize {
-    let threads = fs::read_dir(format!("/proc/{}/task", node.child.as_ref().expect("it runs").id()));
-    let names = threads.expect("it runs").flatten().map(|thread| fs::read(thread.path().join("comm")));
+    let threads =
+        fs::read_dir(format!("/proc/{}/task", node.child.as_ref().expect("the process is running").id()));
+    let names =
+        threads.expect("the process is running").flatten().map(|thread| fs::read(thread.path().join("comm")));
     names.flatten().filter(|name| name == b"host-path\n").count()
 }
 
@@ -38,7 +40,7 @@ fn only_the_tasks_on_a_hung_mount_wait() {
     std::os::unix::fs::symlink(nas.join("share"), &link).expect("a link");
     let mut node = sandbox.manager("n1");
     let create = |node: &Node<'_>, name: &str, options: &[&str]| {
-        node.rswarm(&[&["service", "create", "--name", name], options, &["rswarm/demo"]].concat()).done()
+        node.rswarm(&[&["service", "create", "--name", name], options, &["rswarm/demo"]].concat()).success()
     };
     let bind = |source: &Path| format!("type=bind,src={},dst=/data", source.display());
     let volume = "type=volume,src=far,dst=/data,volume-opt=type=none,volume-opt=o=bind,volume-opt=device=";
@@ -61,8 +63,8 @@ fn only_the_tasks_on_a_hung_mount_wait() {
     create(&node, "local", &["--mount", &bind(&sandbox.path("local"))]);
     node.stop();
     node.start();
-    node.rswarm(&["service", "rm", "media", "linked", "volume", "device"]).done();
+    node.rswarm(&["service", "rm", "media", "linked", "volume", "device"]).success();
     node.until("their tasks are gone", |node| node.rswarm(&["node", "ps", "-q"]).out.lines().count() == 1);
     drop(device);
-    node.until("the threads have ended", |node| blocked_threads(node) == 0);
+    node.until("the threads have exited", |node| blocked_threads(node) == 0);
 }

@@ -1,4 +1,4 @@
-//! Real daemons in networks of the tests' own. One program for all of them: each program takes seconds to build.
+//! Real daemons in network sandboxes. All modules share one test binary, because each takes seconds to build.
 
 mod acme;
 mod cluster_volumes;

@@ -9,12 +9,12 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
-/// The address in the daemon's configuration; it is in the room's own network.
+/// The address in the daemon's configuration; it is in the sandbox's own network.
 const ADDR: &str = "127.0.0.1:9323";
 
-/// The answer to a request: its head and its body.
-fn answer(mut stream: impl Read + Write, path: &str, accept: &str) -> io::Result<(String, String)> {
-    // In this version of HTTP, an answer ends with its connection.
+/// Sends a GET request, and returns the response's headers and body.
+fn send_get(mut stream: impl Read + Write, path: &str, accept: &str) -> io::Result<(String, String)> {
+    // In HTTP/1.0, the server closes the connection after the response.
     write!(stream, "GET {path} HTTP/1.0\r\nAccept: {accept}\r\n\r\n")?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
@@ -26,16 +26,16 @@ fn get(sandbox: &Sandbox, path: &str, accept: &str) -> io::Result<(String, Strin
     let request = || {
         let stream = TcpStream::connect(ADDR)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
-        answer(stream, path, accept)
+        send_get(stream, path, accept)
     };
-    sandbox.netns.run(request).expect("the namespace is there")
+    sandbox.netns.run(request).expect("the namespace exists")
 }
 
 #[test]
-fn a_node_gives_metrics_at_the_address_of_its_configuration() {
+fn a_node_serves_metrics_at_the_configured_address() {
     let Some(sandbox) = Sandbox::open() else { return };
     let mut node = sandbox.daemon("n1");
-    node.init("127.0.0.1").done();
+    node.init("127.0.0.1").success();
     let rejected =
         get(&sandbox, "/metrics", "").expect_err("nothing listens unless the configuration says so");
     assert_eq!(rejected.kind(), io::ErrorKind::ConnectionRefused);
@@ -46,7 +46,7 @@ fn a_node_gives_metrics_at_the_address_of_its_configuration() {
     node.until("it is in its cluster", |_| {
         get(&sandbox, "/health", "").is_ok_and(|(head, _)| head.contains(" 200 "))
     });
-    node.rswarm(&["service", "create", "--detach", "--name", "web", "rswarm/demo"]).done();
+    node.rswarm(&["service", "create", "--detach", "--name", "web", "rswarm/demo"]).success();
     let text = || get(&sandbox, "/metrics", "").map(|(_, text)| text).unwrap_or_default();
     node.until("its leader counts the task", |_| {
         text().contains("rswarm_service_tasks{service=\"web\",state=\"running\"} 1\n")
@@ -65,13 +65,13 @@ fn a_node_gives_metrics_at_the_address_of_its_configuration() {
     assert!(head.contains("content-type: application/openmetrics-text; version=1.0.0"), "{head}");
     assert!(text.ends_with("# EOF\n"), "{text}");
     for path in ["/", "/services", "/v1.41/containers/json"] {
-        let (head, _) = get(&sandbox, path, "").expect("an answer");
+        let (head, _) = get(&sandbox, path, "").expect("a response");
         assert!(head.contains(" 404 "), "{path}: {head}");
     }
 
     let socket = node.socket().with_file_name("docker.sock");
     let stream = UnixStream::connect(socket).expect("Docker's clients can connect");
-    let (head, text) = answer(stream, "/metrics", "text/plain").expect("metrics");
+    let (head, text) = send_get(stream, "/metrics", "text/plain").expect("metrics");
     assert!(head.contains("content-type: text/plain; version=0.0.4"), "{head}");
     assert!(text.contains("rswarm_service_tasks"), "{text}");
 }
@@ -80,8 +80,8 @@ fn a_node_gives_metrics_at_the_address_of_its_configuration() {
 /// port.
 type Target = [String; 3];
 
-/// The targets that Prometheus finds by HTTP.
-fn found(sandbox: &Sandbox) -> Vec<Target> {
+/// The targets of Prometheus' HTTP service discovery.
+fn http_sd_targets(sandbox: &Sandbox) -> Vec<Target> {
     let text = get(sandbox, "/v1/sd/tasks", "application/json").map(|(_, text)| text).unwrap_or_default();
     let groups: Vec<Json> = serde_json::from_str(&text).unwrap_or_default();
     let target = |group: &Json| {
@@ -97,11 +97,11 @@ fn found(sandbox: &Sandbox) -> Vec<Target> {
     found
 }
 
-/// The targets that Prometheus makes of Docker's API: one for each network of each task.
-fn found_by_docker(node: &Node<'_>) -> Vec<Target> {
+/// The targets that Prometheus derives from the Docker API: one for each network of each task.
+fn docker_sd_targets(node: &Node<'_>) -> Vec<Target> {
     let listed = |path: &str| -> Vec<Json> {
         let stream = UnixStream::connect(node.socket().with_file_name("docker.sock")).expect("a connection");
-        let (_, text) = answer(stream, path, "application/json").expect("an answer");
+        let (_, text) = send_get(stream, path, "application/json").expect("a response");
         serde_json::from_str(&text).expect("a list")
     };
     let text = |json: &Json| json.as_str().unwrap_or_default().to_owned();
@@ -120,24 +120,24 @@ fn found_by_docker(node: &Node<'_>) -> Vec<Target> {
 }
 
 #[test]
-fn prometheus_finds_the_tasks_of_labelled_services_and_the_nodes_by_http() {
+fn http_service_discovery_lists_nodes_and_the_tasks_of_labeled_services() {
     let Some(sandbox) = Sandbox::open() else { return };
     let mut node = sandbox.machine("n1");
     fs::write(node.config(), format!("metrics-addr = \"{ADDR}\"\n")).expect("a configuration file");
     node.start();
-    node.init("127.0.0.1").done();
-    node.until("no task gives metrics", |_| {
+    node.init("127.0.0.1").success();
+    node.until("the target list is empty", |_| {
         get(&sandbox, "/v1/sd/tasks", "").is_ok_and(|(head, text)| {
             head.contains(" 200 ") && head.contains("content-type: application/json") && text == "[]"
         })
     });
 
     for network in ["front", "back"] {
-        node.rswarm(&["network", "create", network]).done();
+        node.rswarm(&["network", "create", network]).success();
     }
     let create = |name: &str, options: &[&str]| {
         let create = ["service", "create", "--detach", "--name", name, "--network", "front"];
-        node.rswarm(&[&create[..], options, &["rswarm/demo"]].concat()).done();
+        node.rswarm(&[&create[..], options, &["rswarm/demo"]].concat()).success();
     };
     let label = "prometheus.port=80";
     create("one", &["--replicas", "2", "--label", label]);
@@ -145,37 +145,37 @@ fn prometheus_finds_the_tasks_of_labelled_services_and_the_nodes_by_http() {
     create("three", &["--label", "prometheus.path=/metrics"]);
     node.until("all tasks run", |node| {
         let running = |name: &str| format!("service=\"{name}\",state=\"running\"");
-        let text = scraped(node);
+        let text = scrape(node);
         [("one", 2.0), ("two", 1.0), ("three", 1.0)]
             .iter()
             .all(|(name, count)| sum(&text, "rswarm_service_tasks", &running(name)) == Some(*count))
     });
     node.until("each task of two services is a target", |_| {
-        found(&sandbox).iter().map(|[service, ..]| service.as_str()).eq(["one", "one", "two"])
+        http_sd_targets(&sandbox).iter().map(|[service, ..]| service.as_str()).eq(["one", "one", "two"])
     });
-    let by_docker = found_by_docker(&node);
+    let by_docker = docker_sd_targets(&node);
     assert_eq!(by_docker.iter().filter(|[service, ..]| service == "two").count(), 2, "it has two networks");
-    for target in found(&sandbox) {
+    for target in http_sd_targets(&sandbox) {
         assert!(by_docker.contains(&target), "{target:?} is not among {by_docker:?}");
     }
 
-    let (_, nodes) = get(&sandbox, "/v1/sd/nodes", "").expect("an answer");
+    let (_, nodes) = get(&sandbox, "/v1/sd/nodes", "").expect("a response");
     let nodes: Json = serde_json::from_str(&nodes).expect("a list");
     assert_eq!(nodes[0]["targets"], serde_json::json!([ADDR]));
     assert_eq!(nodes[0]["labels"]["__meta_dockerswarm_node_id"], node.node_id());
 }
 
-/// The metrics that Docker's clients get on this node; empty without an answer.
-fn scraped(node: &Node<'_>) -> String {
+/// Scrapes the metrics from the node's Docker socket; empty on failure.
+fn scrape(node: &Node<'_>) -> String {
     let socket = node.socket().with_file_name("docker.sock");
-    let answered = UnixStream::connect(socket).and_then(|stream| {
+    let response = UnixStream::connect(socket).and_then(|stream| {
         stream.set_read_timeout(Some(TIMEOUT))?;
-        answer(stream, "/metrics", "")
+        send_get(stream, "/metrics", "")
     });
-    answered.map(|(_, text)| text).unwrap_or_default()
+    response.map(|(_, text)| text).unwrap_or_default()
 }
 
-/// The sum of a metric's series that have this label; nothing without such a series.
+/// The sum of a metric's series that have this label; `None` without such a series.
 fn sum(text: &str, metric: &str, label: &str) -> Option<f64> {
     let series = text.lines().filter_map(|line| line.strip_prefix(metric)?.strip_prefix('{'));
     let values =
@@ -193,21 +193,22 @@ fn a_service_is_counted_until_it_is_removed() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
     let create = ["service", "create", "--detach", "--name", "web", "--replicas", "5"];
-    nodes[0].rswarm(&[&create[..], &["--replicas-max-per-node", "3", "rswarm/demo"]].concat()).done();
-    nodes[0].until("three of five tasks have a place", |node| {
-        let text = scraped(node);
+    nodes[0].rswarm(&[&create[..], &["--replicas-max-per-node", "3", "rswarm/demo"]].concat()).success();
+    nodes[0].until("three of five tasks are scheduled", |node| {
+        let text = scrape(node);
         ["desired", "running", "pending"].map(|state| tasks(&text, state))
             == [Some(5.0), Some(3.0), Some(2.0)]
     });
-    let waits = |node: &Node<'_>| sum(&scraped(node), "rswarm_service_waiting_seconds", "service=\"web\"");
-    let before = waits(&nodes[0]).unwrap_or_default();
-    nodes[0].until("the reason is told", |node| {
-        scraped(node).contains("rswarm_service_waiting_seconds{service=\"web\",reason=\"max-per-node\"}")
+    let waiting_seconds =
+        |node: &Node<'_>| sum(&scrape(node), "rswarm_service_waiting_seconds", "service=\"web\"");
+    let before = waiting_seconds(&nodes[0]).unwrap_or_default();
+    nodes[0].until("the reason is reported", |node| {
+        scrape(node).contains("rswarm_service_waiting_seconds{service=\"web\",reason=\"max-per-node\"}")
     });
-    nodes[0].until("they wait longer", |node| waits(node).is_some_and(|now| now > before));
-    nodes[0].rswarm(&["service", "rm", "web"]).done();
+    nodes[0].until("they wait longer", |node| waiting_seconds(node).is_some_and(|now| now > before));
+    nodes[0].rswarm(&["service", "rm", "web"]).success();
     nodes[0].until("nothing is left of the service", |node| {
-        let text = scraped(node);
+        let text = scrape(node);
         text.contains("\nswarm_manager_services_total 0\n") && !text.contains("\"web\"")
     });
 }
@@ -216,33 +217,33 @@ fn a_service_is_counted_until_it_is_removed() {
 fn tasks_are_counted_once_when_the_leader_changes() {
     let Some(sandbox) = Sandbox::open() else { return };
     let mut nodes = cluster(&sandbox, 3, 0);
-    nodes[0].rswarm(&["service", "create", "--name", "web", "--replicas", "2", "rswarm/demo"]).done();
-    let leads = |node: &Node<'_>| scraped(node).contains("\nrswarm_raft_leader 1\n");
-    nodes[0].until("there is a leader", |_| nodes.iter().any(leads));
-    let leader = nodes.iter().position(leads).expect("a leader");
+    nodes[0].rswarm(&["service", "create", "--name", "web", "--replicas", "2", "rswarm/demo"]).success();
+    let is_leader = |node: &Node<'_>| scrape(node).contains("\nrswarm_raft_leader 1\n");
+    nodes[0].until("there is a leader", |_| nodes.iter().any(is_leader));
+    let leader = nodes.iter().position(is_leader).expect("a leader");
     let mut lost = nodes.remove(leader);
-    let counted = |node: &Node<'_>| tasks(&scraped(node), "desired");
-    lost.until("it counts the tasks", |node| counted(node) == Some(2.0));
-    assert_eq!(nodes.iter().find_map(counted), None, "only the leader counts tasks");
-    let mut daemon = lost.child.take().expect("it runs");
-    daemon.kill().and_then(|()| daemon.wait()).expect("it has ended");
+    let desired_tasks = |node: &Node<'_>| tasks(&scrape(node), "desired");
+    lost.until("it counts the tasks", |node| desired_tasks(node) == Some(2.0));
+    assert_eq!(nodes.iter().find_map(desired_tasks), None, "only the leader counts tasks");
+    let mut daemon = lost.child.take().expect("the process is running");
+    daemon.kill().and_then(|()| daemon.wait()).expect("the process has exited");
     nodes[0].until("its successor counts them", |_| {
-        let sum: f64 = nodes.iter().filter_map(counted).sum();
+        let sum: f64 = nodes.iter().filter_map(desired_tasks).sum();
         assert!(sum == 0.0 || sum == 2.0, "{sum} tasks are desired");
         sum == 2.0
     });
 }
 
 #[test]
-fn the_usage_of_a_task_is_that_of_its_program() {
+fn task_metrics_match_the_actual_usage() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
-    nodes[0].rswarm(&["service", "create", "--name", "web", "-p", "8080:80", "rswarm/demo"]).done();
+    nodes[0].rswarm(&["service", "create", "--name", "web", "-p", "8080:80", "rswarm/demo"]).success();
     let used = |name: &str| {
         let label = "container_label_com_docker_swarm_service_name=\"web\"";
-        sum(&scraped(&nodes[0]), name, label).unwrap_or_default()
+        sum(&scrape(&nodes[0]), name, label).unwrap_or_default()
     };
-    let (memory, begun) = (64 << 20, Instant::now());
+    let (memory, started_at) = (64 << 20, Instant::now());
     let before = used("container_cpu_usage_seconds_total");
     for request in ["GET /burn?mem=64m", "GET /cpu?seconds=60"] {
         nodes[0].until(request, |_| sandbox.exchange(8080, request, "localhost").contains(" 200 "));
@@ -250,14 +251,14 @@ fn the_usage_of_a_task_is_that_of_its_program() {
     nodes[0].until("its memory is counted", |_| {
         let [rss, working_set, all] = ["rss", "working_set_bytes", "usage_bytes"]
             .map(|name| used(&format!("container_memory_{name}")) as u64);
-        // The others have a part of the page cache, too.
+        // The other two metrics include page cache.
         assert!(rss < 2 * memory, "{rss}");
         rss >= memory && working_set >= memory && all >= working_set
     });
     // Other processes may leave it only a small share of a CPU.
-    nodes[0].until("its processor is counted", |_| {
+    nodes[0].until("the task's CPU time is counted", |_| {
         let now = used("container_cpu_usage_seconds_total") - before;
-        let passed = begun.elapsed().as_secs_f64();
+        let passed = started_at.elapsed().as_secs_f64();
         assert!(now < passed + 0.5, "a single thread has used {now} s in {passed} s");
         now > 0.2
     });
@@ -267,16 +268,16 @@ fn the_usage_of_a_task_is_that_of_its_program() {
 fn many_requests_cause_one_measurement_a_second() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
-    nodes[0].until("it gives metrics", |node| !scraped(node).is_empty());
-    let begun = Instant::now();
+    nodes[0].until("the node serves metrics", |node| !scrape(node).is_empty());
+    let started_at = Instant::now();
     let times: BTreeSet<String> = (0..200)
         .map(|_| {
-            let text = scraped(&nodes[0]);
+            let text = scrape(&nodes[0]);
             let time = text.lines().find(|line| line.starts_with("node_time_seconds "));
             time.expect("the time of the measurement").to_owned()
         })
         .collect();
-    let seconds = begun.elapsed().as_secs() as usize;
+    let seconds = started_at.elapsed().as_secs() as usize;
     // The first may be older than the requests.
     assert!(times.len() <= seconds + 2, "{} measurements in {seconds} s", times.len());
 }

@@ -1,12 +1,12 @@
-//! The built-in stack `monitoring` on a real daemon. Its images of Prometheus and Grafana are on the Internet, so there is
-//! no Grafana here, and Prometheus is this machine's own, where it is installed.
+//! The built-in stack `monitoring` on a real daemon. Tests cannot pull its images, so they omit Grafana and use the
+//! host's Prometheus if it is installed.
 
 use crate::sandbox::{Node, Sandbox, cluster};
 use std::fs;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-/// Merged into the stack, as users change it.
+/// An override file for the stack.
 const EXPORTER: &str = "
 services:
   exporter:
@@ -17,8 +17,8 @@ services:
     deploy: {replicas: 0}
 ";
 
-/// The answer at a port; empty if there is none.
-fn answer(sandbox: &Sandbox, port: u16, path: &str) -> String {
+/// The response at a port; empty if there is none.
+fn get(sandbox: &Sandbox, port: u16, path: &str) -> String {
     sandbox.exchange(port, &format!("GET {path}"), "localhost")
 }
 
@@ -26,35 +26,35 @@ fn answer(sandbox: &Sandbox, port: u16, path: &str) -> String {
 fn deploy(node: &Node<'_>, changes: &str) -> String {
     let file = node.sandbox.path("changes.yaml");
     fs::write(&file, changes).expect("a file");
-    let file = file.to_str().expect("a readable path");
+    let file = file.to_str().expect("a UTF-8 path");
     node.rswarm(&["stack", "deploy", "--builtin", "monitoring", "-c", file, "--resolve-image", "never"])
-        .done()
+        .success()
 }
 
 #[test]
-fn the_monitoring_stack_gives_the_metrics_of_nodes_in_the_clusters_networks() {
+fn the_monitoring_stack_serves_node_metrics_on_cluster_networks() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
     let output = deploy(&nodes[0], EXPORTER);
     assert!(output.contains("service monitoring_exporter created"), "{output}");
 
     let running = "rswarm_service_tasks{service=\"monitoring_exporter\",state=\"running\"} 1\n";
-    nodes[0].until("all metrics are there", |_| answer(&sandbox, 9323, "/metrics").contains(running));
-    let (containers, machine) = (answer(&sandbox, 8080, "/metrics"), answer(&sandbox, 9100, "/metrics"));
+    nodes[0].until("all metrics are there", |_| get(&sandbox, 9323, "/metrics").contains(running));
+    let (containers, machine) = (get(&sandbox, 8080, "/metrics"), get(&sandbox, 9100, "/metrics"));
     assert!(containers.contains("\ncontainer_memory_usage_bytes{id=\"/docker/"), "{containers}");
     assert!(machine.contains("\nnode_load1 ") && !machine.contains("\ncontainer_"), "{machine}");
-    assert!(answer(&sandbox, 9323, "/services").starts_with("HTTP/1.1 404 "));
-    for text in [containers, machine, answer(&sandbox, 9323, "/metrics")] {
-        let (_, metrics) = text.split_once("\r\n\r\n").expect("a head and a body");
-        // The names of others are spelt as theirs.
-        let complaints = complaints(metrics);
-        assert!(complaints.lines().all(|line| line.ends_with("not 'camelCase'")), "{complaints}");
+    assert!(get(&sandbox, 9323, "/services").starts_with("HTTP/1.1 404 "));
+    for text in [containers, machine, get(&sandbox, 9323, "/metrics")] {
+        let (_, metrics) = text.split_once("\r\n\r\n").expect("headers and a body");
+        // Metrics that mirror other exporters keep their camelCase names.
+        let warnings = lint_metrics(metrics);
+        assert!(warnings.lines().all(|line| line.ends_with("not 'camelCase'")), "{warnings}");
     }
-    nodes[0].rswarm(&["stack", "rm", "monitoring"]).done();
+    nodes[0].rswarm(&["stack", "rm", "monitoring"]).success();
 }
 
-/// The complaints of Prometheus' `promtool` about a text with metrics; none if it is not installed.
-fn complaints(metrics: &str) -> String {
+/// The warnings of `promtool check metrics`; empty if it is not installed.
+fn lint_metrics(metrics: &str) -> String {
     let mut command = Command::new("promtool");
     command.args(["check", "metrics"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let Ok(mut promtool) = command.spawn() else {
@@ -64,7 +64,7 @@ fn complaints(metrics: &str) -> String {
     let mut input = promtool.stdin.take().expect("an input");
     input.write_all(metrics.as_bytes()).expect("it reads everything");
     drop(input);
-    let output = promtool.wait_with_output().expect("it ends");
+    let output = promtool.wait_with_output().expect("the process exits");
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
@@ -80,14 +80,14 @@ fn prometheus() -> Option<String> {
 }
 
 /// The stack with this machine's Prometheus at port 9090, and with further services.
-fn with_prometheus(program: &str, more: &str) -> String {
-    // The program needs the C library of this machine.
-    let mounts = ["/lib64", "/lib", "/usr/lib", program].map(|path| format!("'{path}:{path}:ro'")).join(", ");
+fn with_prometheus(binary: &str, more: &str) -> String {
+    // The binary needs the C library of this machine.
+    let mounts = ["/lib64", "/lib", "/usr/lib", binary].map(|path| format!("'{path}:{path}:ro'")).join(", ");
     format!(
         "services:
   prometheus:
     image: rswarm/demo
-    entrypoint: ['{program}']
+    entrypoint: ['{binary}']
     volumes: [{mounts}]
     ports: ['9090:9090']
   grafana:
@@ -98,27 +98,27 @@ fn with_prometheus(program: &str, more: &str) -> String {
 
 #[test]
 fn prometheus_finds_the_nodes_by_the_stacks_own_configuration() {
-    let Some((sandbox, program)) = Sandbox::open().zip(prometheus()) else { return };
+    let Some((sandbox, binary)) = Sandbox::open().zip(prometheus()) else { return };
     let nodes = cluster(&sandbox, 1, 0);
     let app = "  app: {image: rswarm/demo, deploy: {labels: {prometheus.port: '80'}}}\n";
-    deploy(&nodes[0], &with_prometheus(&program, app));
-    let requested = |path: &str| answer(&sandbox, 9090, path);
+    deploy(&nodes[0], &with_prometheus(&binary, app));
+    let get_api = |path: &str| get(&sandbox, 9090, path);
     nodes[0].until("the exporter is found by its name", |_| {
-        requested("/api/v1/targets?state=active").contains(":9323/metrics")
+        get_api("/api/v1/targets?state=active").contains(":9323/metrics")
     });
     nodes[0].until("its metrics are read", |_| {
-        requested("/api/v1/query?query=rswarm_raft_leader").contains("\"job\":\"rswarm\"")
+        get_api("/api/v1/query?query=rswarm_raft_leader").contains("\"job\":\"rswarm\"")
     });
     nodes[0].until("a service is found by its label", |_| {
-        requested("/api/v1/query?query=up").contains("\"service\":\"monitoring_app\"")
+        get_api("/api/v1/query?query=up").contains("\"service\":\"monitoring_app\"")
     });
-    assert!(requested("/api/v1/rules").contains("\"name\":\"NoLeader\""), "{}", requested("/api/v1/rules"));
-    nodes[0].rswarm(&["stack", "rm", "monitoring"]).done();
+    assert!(get_api("/api/v1/rules").contains("\"name\":\"NoLeader\""), "{}", get_api("/api/v1/rules"));
+    nodes[0].rswarm(&["stack", "rm", "monitoring"]).success();
 }
 
-/// A configuration as people have it for Docker Swarm: the names of two exporters, and services that ask for it by a
-/// label. Prometheus sees a task once on each of its networks. The last job has the same rules, and finds tasks by HTTP.
-const OLDER: &str = r"
+/// A typical configuration for Docker Swarm: two exporters found by DNS, and services that opt in with a label.
+/// Prometheus sees a task once on each of its networks. The last job uses the same rules with HTTP service discovery.
+const SWARM_CONFIG: &str = r"
 global: {scrape_interval: 1s}
 scrape_configs:
   - job_name: cadvisor
@@ -138,10 +138,10 @@ scrape_configs:
 
 #[test]
 fn a_configuration_for_other_exporters_finds_metrics_and_tasks() {
-    let Some((sandbox, program)) = Sandbox::open().zip(prometheus()) else { return };
+    let Some((sandbox, binary)) = Sandbox::open().zip(prometheus()) else { return };
     let nodes = cluster(&sandbox, 1, 0);
     let file = sandbox.path("older.yml");
-    fs::write(&file, OLDER).expect("a file");
+    fs::write(&file, SWARM_CONFIG).expect("a file");
     let more = format!(
         "  one: {{image: rswarm/demo, deploy: {{replicas: 2, labels: {{prometheus.port: '80'}}}}}}
   two: {{image: rswarm/demo, networks: [default, other], deploy: {{labels: {{prometheus.port: '80'}}}}}}
@@ -151,7 +151,7 @@ configs: {{prometheus: {{file: {}}}}}
 ",
         file.display()
     );
-    deploy(&nodes[0], &with_prometheus(&program, &more));
+    deploy(&nodes[0], &with_prometheus(&binary, &more));
     for (query, value) in [
         // This is how dashboards name the nodes of containers. The two metrics come from different exporters.
         (
@@ -167,9 +167,9 @@ configs: {{prometheus: {{file: {}}}}}
     ] {
         let escaped: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
         nodes[0].until(query, |_| {
-            let found = answer(&sandbox, 9090, &format!("/api/v1/query?query={escaped}"));
+            let found = get(&sandbox, 9090, &format!("/api/v1/query?query={escaped}"));
             found.contains(&format!(",\"{value}\"]"))
         });
     }
-    nodes[0].rswarm(&["stack", "rm", "monitoring"]).done();
+    nodes[0].rswarm(&["stack", "rm", "monitoring"]).success();
 }

@@ -10,11 +10,11 @@ use nix::sched::{CloneFlags, unshare};
 
 /// The line of Arch; Fedora's has the same modules in another order.
 const HOSTS: &str = "hosts: files mymachines resolve [!UNAVAIL=return] mdns4_minimal myhostname dns\n";
-/// Ends each process that loads it, as a real module does to a program with another C library.
+/// Crashes any process that loads it, as a real module does to a binary with a different C library.
 const MODULE: &str = "static void __attribute__((constructor)) loaded(void) { __builtin_trap(); }\n";
 
 /// Writes the modules that [`HOSTS`] names.
-fn modules(directory: &Path) {
+fn build_modules(directory: &Path) {
     fs::create_dir(directory).expect("a directory");
     let source = directory.join("module.c");
     fs::write(&source, MODULE).expect("a file");
@@ -27,9 +27,9 @@ fn modules(directory: &Path) {
 }
 
 #[test]
-fn a_daemon_looks_up_names_on_machines_with_modules_for_that() {
+fn a_daemon_resolves_names_without_loading_nss_modules() {
     let Some(sandbox) = Sandbox::open() else { return };
-    modules(&sandbox.path("modules"));
+    build_modules(&sandbox.path("modules"));
     let settings = sandbox.path("nsswitch.conf");
     fs::write(&settings, HOSTS).expect("a file");
     let mut node = sandbox.machine("n1");
@@ -37,16 +37,16 @@ fn a_daemon_looks_up_names_on_machines_with_modules_for_that() {
     daemon.env("LD_LIBRARY_PATH", sandbox.path("modules"));
     let log = fs::File::create(sandbox.path("n1/log")).expect("a log");
     daemon.stdout(log.try_clone().expect("a file")).stderr(log);
-    let begin = || {
-        // This thread ends after the daemon has begun, and its mount namespace with the daemon.
+    let spawn_daemon = || {
+        // This thread exits once the daemon has started; its mount namespace lives as long as the daemon.
         let none = None::<&str>;
         unshare(CloneFlags::CLONE_NEWNS)?;
         mount(none, "/", none, MsFlags::MS_PRIVATE | MsFlags::MS_REC, none)?;
         mount(Some(&settings), "/etc/nsswitch.conf", none, MsFlags::MS_BIND, none)?;
         daemon.spawn()
     };
-    node.child = Some(sandbox.netns.run(begin).expect("the namespace").expect("the binary runs"));
-    node.until("its daemon answers", |node| node.rswarm(&["version"]).code == 0);
+    node.child = Some(sandbox.netns.run(spawn_daemon).expect("the namespace").expect("the binary runs"));
+    node.until("its daemon responds", |node| node.rswarm(&["version"]).code == 0);
 
     for image in ["registry.test/app:1", "registry.test:5000/app:1"] {
         node.rswarm(&["image", "pull", image]).rejected(1, &["registry.test"]);

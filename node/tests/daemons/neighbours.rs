@@ -1,4 +1,4 @@
-//! Images from other nodes: real daemons, and a registry that counts its requests.
+//! Pulling images from peers, with real daemons and a registry that counts its requests.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,14 +13,14 @@ fn blob(node: &Node<'_>, digest: &Digest) -> PathBuf {
     node.state.join("images/blobs/sha256").join(digest.hex())
 }
 
-fn times(registry: &Registry, digest: &Digest) -> usize {
+fn pull_count(registry: &Registry, digest: &Digest) -> usize {
     registry.requests(&format!("GET /v2/x/blobs/{digest}")).len()
 }
 
 #[test]
-fn a_roll_out_takes_each_blob_from_the_registry_once() {
+fn a_rollout_pulls_each_blob_from_the_registry_once() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
     let (manifest, layers) = registry.offer("x", "1", &two_layers());
     let nodes = cluster(&sandbox, 3, 2);
     let image = format!("{}/x@{manifest}", registry.address);
@@ -28,10 +28,10 @@ fn a_roll_out_takes_each_blob_from_the_registry_once() {
         let pulls: Vec<_> =
             nodes.iter().map(|node| scope.spawn(|| node.rswarm(&["image", "pull", &image]))).collect();
         for pull in pulls {
-            pull.join().expect("it ends").done();
+            pull.join().expect("the thread does not panic").success();
         }
     });
-    let counts: Vec<usize> = layers.iter().map(|digest| times(&registry, digest)).collect();
+    let counts: Vec<usize> = layers.iter().map(|digest| pull_count(&registry, digest)).collect();
     assert_eq!(counts, [1, 1], "{:?}", registry.requests(""));
     assert_eq!(registry.requests("/manifests/").len(), 1, "{:?}", registry.requests(""));
     for node in &nodes {
@@ -39,10 +39,10 @@ fn a_roll_out_takes_each_blob_from_the_registry_once() {
     }
 
     // A node that pulls later, without the registry, gets the image from the other nodes.
-    let gone = registry.requests("").len();
-    nodes[4].rswarm(&["image", "rm", &image]).done();
-    nodes[4].rswarm(&["image", "pull", &image]).done();
-    assert_eq!(registry.requests("").len(), gone);
+    let requests_before = registry.requests("").len();
+    nodes[4].rswarm(&["image", "rm", &image]).success();
+    nodes[4].rswarm(&["image", "pull", &image]).success();
+    assert_eq!(registry.requests("").len(), requests_before);
 }
 
 /// `ROLLOUT_MB=100` sets the size of the image, and `ROLLOUT_LINE=40` the MB per second that the registry
@@ -52,7 +52,7 @@ fn a_large_image_rolls_out_to_five_nodes_by_one_pull_from_the_registry() {
     let Some(sandbox) = Sandbox::open() else { return };
     let setting = |name: &str| std::env::var(name).ok().map(|text| text.parse::<usize>().expect("a number"));
     let bytes = setting("ROLLOUT_MB").unwrap_or(8) << 20;
-    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
     let mut seed = 1_u64;
     // The image cannot be compressed, and has five layers.
     let mut image = |tag: &str| {
@@ -70,25 +70,27 @@ fn a_large_image_rolls_out_to_five_nodes_by_one_pull_from_the_registry() {
     let trials = if setting("ROLLOUT_MB").is_some() { 3 } else { 1 };
     let images: Vec<_> =
         (0..trials).map(|trial| (image(&format!("a{trial}")), image(&format!("b{trial}")))).collect();
-    registry.shelves.lock().expect("nobody has panicked").line =
+    registry.shelves.lock().expect("the lock is not poisoned").line =
         setting("ROLLOUT_LINE").map(|line| (line << 20) as u64);
     let nodes = cluster(&sandbox, 3, 2);
     let pull = |nodes: &[Node<'_>], manifest: &Digest| {
         let image = format!("{}/x@{manifest}", registry.address);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         std::thread::scope(|scope| {
             let pulls: Vec<_> = nodes
                 .iter()
                 .map(|node| scope.spawn(|| node.rswarm(&["image", "pull", "-q", &image])))
                 .collect();
-            pulls.into_iter().for_each(|pull| drop(pull.join().expect("it ends").done()));
+            pulls
+                .into_iter()
+                .for_each(|pull| drop(pull.join().expect("the thread does not panic").success()));
         });
-        begun.elapsed().as_secs_f64()
+        started_at.elapsed().as_secs_f64()
     };
     for ((alone, _), (all, layers)) in &images {
         let (one, five) = (pull(&nodes[..1], alone), pull(&nodes, all));
         println!("    one node {one:.2} s, five nodes {five:.2} s: {:.2} times as long", five / one);
-        let counts: Vec<usize> = layers.iter().map(|digest| times(&registry, digest)).collect();
+        let counts: Vec<usize> = layers.iter().map(|digest| pull_count(&registry, digest)).collect();
         assert_eq!(counts, [1; 5], "{:?}", registry.requests(""));
     }
 }
@@ -101,35 +103,35 @@ fn an_image_loaded_on_a_manager_is_available_to_all_nodes() {
     let name = "127.0.0.1:9/team/x:1";
     let archive = sandbox.path("x.tar");
     fs::write(&archive, docker_archive(&[name], &two_layers())).expect("a file");
-    let archive = archive.to_str().expect("a readable path");
-    nodes[1].rswarm(&["image", "load", "--input", archive]).done();
-    let id = nodes[1].rswarm(&["image", "ls", "--no-trunc", "-q"]).done();
+    let archive = archive.to_str().expect("a UTF-8 path");
+    nodes[1].rswarm(&["image", "load", "--input", archive]).success();
+    let id = nodes[1].rswarm(&["image", "ls", "--no-trunc", "-q"]).success();
     let create =
         ["service", "create", "--mode", "global", "--restart-condition", "none", "--name", "s", name];
     let created = nodes[0].rswarm(&create);
     assert!(!created.err.contains("could not be resolved"), "{created}");
     for node in &nodes {
-        node.until("it has the image", |node| node.rswarm(&["image", "inspect", id.trim()]).code == 0);
+        node.until("the node has the image", |node| node.rswarm(&["image", "inspect", id.trim()]).code == 0);
     }
-    // An image on a worker does not determine what its name means to other nodes.
+    // A tag on a worker is not used to resolve the image for other nodes.
     let mine = "127.0.0.1:9/team/y:1";
     let archive = sandbox.path("y.tar");
     fs::write(&archive, docker_archive(&[mine], &[Layer::new().file("y", "").end()])).expect("a file");
-    nodes[3].rswarm(&["image", "load", "--input", archive.to_str().expect("a readable path")]).done();
+    nodes[3].rswarm(&["image", "load", "--input", archive.to_str().expect("a UTF-8 path")]).success();
     let created = nodes[0].rswarm(&["service", "create", "--detach", "--name", "t", mine]);
     assert!(created.err.contains("could not be resolved"), "{created}");
 }
 
 #[test]
-fn a_node_with_damaged_blobs_is_found_out_and_not_asked_again() {
+fn a_peer_that_sends_a_corrupt_blob_is_not_used_again() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
     let small = |name: &str| [Layer::new().file(name, name).end()];
     let (x, x_layers) = registry.offer("x", "1", &small("x"));
     let (y, y_layers) = registry.offer("x", "2", &small("y"));
     let nodes = cluster(&sandbox, 1, 1);
     let pull = |node: &Node<'_>, manifest: &Digest| {
-        node.rswarm(&["image", "pull", &format!("{}/x@{manifest}", registry.address)]).done();
+        node.rswarm(&["image", "pull", &format!("{}/x@{manifest}", registry.address)]).success();
     };
     pull(&nodes[0], &x);
     pull(&nodes[0], &y);
@@ -139,9 +141,9 @@ fn a_node_with_damaged_blobs_is_found_out_and_not_asked_again() {
     fs::write(&damaged, &bytes).expect("a blob");
 
     pull(&nodes[1], &x);
-    assert_eq!(times(&registry, &x_layers[0]), 2);
+    assert_eq!(pull_count(&registry, &x_layers[0]), 2);
     assert!(nodes[1].log().contains("sent a corrupt blob; no longer fetching from it"), "{}", nodes[1].log());
     assert_ne!(fs::read(blob(&nodes[1], &x_layers[0])).expect("a blob"), bytes);
     pull(&nodes[1], &y);
-    assert_eq!(times(&registry, &y_layers[0]), 2, "it was asked again");
+    assert_eq!(pull_count(&registry, &y_layers[0]), 2, "the corrupt peer was used again");
 }

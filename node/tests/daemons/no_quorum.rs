@@ -5,7 +5,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 #[test]
-fn without_a_quorum_status_is_true_and_local_tasks_can_be_entered() {
+fn without_a_quorum_status_is_accurate_and_local_logs_and_exec_work() {
     let Some(sandbox) = Sandbox::open() else { return };
     let mut nodes = cluster(&sandbox, 2, 0);
     let here = format!("node.id=={}", nodes[0].node_id());
@@ -22,17 +22,19 @@ fn without_a_quorum_status_is_true_and_local_tasks_can_be_entered() {
             &here,
             "rswarm/demo",
         ])
-        .done();
-    let expected_log = nodes[0].rswarm(&["logs", "--raw", "web.1"]).done();
+        .success();
+    let expected_log = nodes[0].rswarm(&["logs", "--raw", "web.1"]).success();
     assert!(!expected_log.is_empty());
     drop(nodes.pop());
     let node = &nodes[0];
-    let containers = node.ask(async |mut client| {
+    let containers = node.call(async |mut client| {
         client.containers.list_containers(rswarm_proto::v1::ListContainersRequest::default()).await
     });
     let containers = containers.expect("the daemon knows its containers").into_inner().containers;
-    let victim = containers.iter().find(|container| container.name == "web.2").expect("it runs");
-    kill(Pid::from_raw(victim.pid.try_into().expect("a pid")), Signal::SIGKILL).expect("it runs");
+    let victim =
+        containers.iter().find(|container| container.name == "web.2").expect("the process is running");
+    kill(Pid::from_raw(victim.pid.try_into().expect("a pid")), Signal::SIGKILL)
+        .expect("the process is running");
 
     node.until("status reports the dead task", |node| {
         let status = node.rswarm(&["status", "--check"]);
@@ -40,10 +42,10 @@ fn without_a_quorum_status_is_true_and_local_tasks_can_be_entered() {
             && status.out.contains("1 running, 1 not running")
             && status.out.contains("leader: web.2")
     });
-    assert_eq!(node.rswarm(&["status", "--format", "{{.TasksRunning}}"]).done(), "1\n");
-    assert_eq!(node.rswarm(&["--stale", "service", "ls", "--format", "{{.Replicas}}"]).done(), "1/2\n");
+    assert_eq!(node.rswarm(&["status", "--format", "{{.TasksRunning}}"]).success(), "1\n");
+    assert_eq!(node.rswarm(&["--stale", "service", "ls", "--format", "{{.Replicas}}"]).success(), "1/2\n");
     std::thread::scope(|scope| {
-        scope.spawn(|| assert_eq!(node.rswarm(&["logs", "--raw", "web.1"]).done(), expected_log));
+        scope.spawn(|| assert_eq!(node.rswarm(&["logs", "--raw", "web.1"]).success(), expected_log));
         scope.spawn(|| {
             let of_service = node.rswarm(&["logs", "web"]);
             assert!(
@@ -51,7 +53,7 @@ fn without_a_quorum_status_is_true_and_local_tasks_can_be_entered() {
                 "{of_service}"
             );
         });
-        scope.spawn(|| node.rswarm(&["exec", "web.1", "/rswarm", "version"]).done());
+        scope.spawn(|| node.rswarm(&["exec", "web.1", "/rswarm", "version"]).success());
         scope.spawn(|| node.rswarm(&["exec", "web.2", "/rswarm", "version"]).rejected(1, &["no leader"]));
     });
 }
@@ -62,16 +64,16 @@ fn a_node_of_a_forced_cluster_rejoins_one_that_is_restored_from_an_earlier_backu
     let mut nodes = cluster(&sandbox, 2, 0);
     let [backup, passphrase] = ["backup", "passphrase"].map(|name| sandbox.path(name).display().to_string());
     std::fs::write(&passphrase, "a passphrase for tests\n").expect("a file");
-    nodes[0].rswarm(&["backup", "-o", &backup, "--passphrase-file", &passphrase]).done();
+    nodes[0].rswarm(&["backup", "-o", &backup, "--passphrase-file", &passphrase]).success();
     drop(nodes.pop());
     nodes[0].until("the quorum is lost", |node| {
         node.rswarm(&["status", "--format", "{{.Quorum}}"]).out == "false\n"
     });
-    assert!(nodes[0].rswarm(&["init", "--force-new-cluster"]).done().contains("take a new backup"));
+    assert!(nodes[0].rswarm(&["init", "--force-new-cluster"]).success().contains("take a new backup"));
 
     let fresh = sandbox.daemon("n3");
     fresh
         .rswarm(&["restore", &backup, "--passphrase-file", &passphrase, "--listen-addr", "127.0.0.3:2377"])
-        .done();
-    assert!(nodes[0].rswarm(&["rejoin", "127.0.0.3:2377"]).done().contains("as a manager"));
+        .success();
+    assert!(nodes[0].rswarm(&["rejoin", "127.0.0.3:2377"]).success().contains("as a manager"));
 }

@@ -1,34 +1,34 @@
-//! The page of `rswarm ui` about a real cluster, asked for as a browser does.
+//! The web UI's HTTP API against a real cluster.
 
 use crate::sandbox::{Node, Sandbox, TIMEOUT, Ui};
 use serde_json::Value;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 
-/// A running `rswarm ui`, and the cookie of the browser that has entered.
-struct Page<'room> {
-    sandbox: &'room Sandbox,
+/// A running `rswarm ui`, and a session cookie.
+struct UiSession<'sandbox> {
+    sandbox: &'sandbox Sandbox,
     _ui: Ui,
     port: u16,
     cookie: String,
 }
 
-impl<'room> Page<'room> {
-    /// Starts the command beside a daemon, and enters with the address that it prints.
-    fn open(node: &Node<'room>) -> Self {
+impl<'sandbox> UiSession<'sandbox> {
+    /// Starts `rswarm ui`, and logs in with the URL that it prints.
+    fn open(node: &Node<'sandbox>) -> Self {
         let ui = node.ui();
-        let (server, word) = ui.address.split_once("/#enter=").expect("an address with a word");
+        let (server, token) = ui.address.split_once("/#enter=").expect("a URL with a token");
         let (_, port) = server.rsplit_once(':').expect("a port");
-        let (port, word) = (port.parse().expect("a port"), word.to_owned());
+        let (port, token) = (port.parse().expect("a port"), token.to_owned());
         let mut page = Self { sandbox: node.sandbox, _ui: ui, port, cookie: String::new() };
-        let (head, _) = page.ask("POST /enter", &word, "");
+        let (head, _) = page.request("POST /enter", &token, "");
         let (_, cookie) = head.split_once("set-cookie: ").expect("a cookie");
         page.cookie = cookie.split(';').next().unwrap_or_default().to_owned();
         page
     }
 
-    /// The head and the body of an answer, up to its end or to the text `until`.
-    fn ask(&self, line: &str, body: &str, until: &str) -> (String, String) {
+    /// Sends a request, and reads the response's headers and body up to the end or to the text `until`.
+    fn request(&self, line: &str, body: &str, until: &str) -> (String, String) {
         let (port, cookie) = (self.port, &self.cookie);
         let request = format!(
             "{line} HTTP/1.0\r\nHost: 127.0.0.1:{port}\r\nOrigin: http://127.0.0.1:{port}\r\nCookie: {cookie}\r\n\
@@ -49,13 +49,13 @@ impl<'room> Page<'room> {
                 }
             }
         };
-        let response = self.sandbox.netns.run(query).expect("the namespace").expect("an answer in time");
-        let (head, body) = response.split_once("\r\n\r\n").expect("a whole answer");
+        let response = self.sandbox.netns.run(query).expect("the namespace").expect("a response in time");
+        let (head, body) = response.split_once("\r\n\r\n").expect("a whole response");
         (head.to_owned(), body.to_owned())
     }
 
     fn json(&self, line: &str, body: &str) -> Value {
-        let (head, response) = self.ask(line, body, "");
+        let (head, response) = self.request(line, body, "");
         assert!(head.contains(" 200 "), "{line}: {head}\n{response}");
         serde_json::from_str(&response).expect("JSON")
     }
@@ -65,8 +65,8 @@ impl<'room> Page<'room> {
 fn a_stack_is_deployed_by_its_plan_and_seen_at_once() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = sandbox.daemon("n1");
-    node.init("127.0.0.1").done();
-    let page = Page::open(&node);
+    node.init("127.0.0.1").success();
+    let page = UiSession::open(&node);
 
     let draft = |text: &str| serde_json::json!({ "name": "shop", "text": text, "prune": false }).to_string();
     let rejected = page.json("POST /plan", &draft("services:\n  web:\n    imgae: rswarm/demo\n"));
@@ -78,24 +78,24 @@ fn a_stack_is_deployed_by_its_plan_and_seen_at_once() {
 
     let planned = page.json("POST /plan", &draft("services:\n  web:\n    image: rswarm/demo\n"));
     assert_eq!(planned["plan"]["tasks"][0]["what"], "starts", "{planned}");
-    assert_eq!(node.rswarm(&["service", "ls", "-q"]).done(), "", "a plan changes nothing");
+    assert_eq!(node.rswarm(&["service", "ls", "-q"]).success(), "", "a plan changes nothing");
     let plan = serde_json::json!({ "plan": planned["plan"]["plan"] }).to_string();
     let applied = page.json("POST /apply", &plan);
     assert!(applied["objects"].to_string().contains("service shop_web created"), "{applied}");
 
-    let (_, changes) = page.ask("GET /changes", "", r#""name":"shop_web.1""#);
+    let (_, changes) = page.request("GET /changes", "", r#""name":"shop_web.1""#);
     assert!(changes.contains("event: "), "{changes}");
-    let id = node.rswarm(&["service", "ls", "-q"]).done();
+    let id = node.rswarm(&["service", "ls", "-q"]).success();
     let output = page.json(&format!("GET /why?type=service&of={}", id.trim()), "");
     assert_eq!(output["Name"], "shop_web", "{output}");
 }
 
 #[test]
-fn a_node_remembers_its_use_over_a_restart_of_its_daemon() {
+fn usage_history_survives_a_daemon_restart() {
     let Some(sandbox) = Sandbox::open() else { return };
     let mut node = sandbox.daemon("n1");
-    node.init("127.0.0.1").done();
-    let page = Page::open(&node);
+    node.init("127.0.0.1").success();
+    let page = UiSession::open(&node);
     let query = format!("GET /history?node={}", node.node_id());
     let first = || page.json(&query, "")[0]["memory_kib"][0].as_u64();
     node.until("the machine was measured twice", |_| first().is_some());

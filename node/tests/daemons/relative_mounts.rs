@@ -1,19 +1,19 @@
 //! Relative bind mounts on real daemons: uploads, merges, conflicts and imports.
 
-use crate::sandbox::{Node, Ran, Sandbox, cluster};
+use crate::sandbox::{CommandOutput, Node, Sandbox, cluster};
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 /// The project `shop` with the service `web`, which runs on one node and is deployed on another.
-struct Project<'node, 'room> {
-    manager: &'node Node<'room>,
-    runner: &'node Node<'room>,
+struct Project<'node, 'sandbox> {
+    manager: &'node Node<'sandbox>,
+    runner: &'node Node<'sandbox>,
     directory: PathBuf,
 }
 
-impl<'node, 'room> Project<'node, 'room> {
-    fn new(manager: &'node Node<'room>, runner: &'node Node<'room>, mounts: &str) -> Self {
+impl<'node, 'sandbox> Project<'node, 'sandbox> {
+    fn new(manager: &'node Node<'sandbox>, runner: &'node Node<'sandbox>, mounts: &str) -> Self {
         let project = Self { manager, runner, directory: manager.sandbox.path("shop") };
         let placement = format!("placement: {{constraints: ['node.id=={}']}}", runner.node_id());
         let deploy = format!("deploy: {{update_config: {{monitor: 100ms}}, {placement}}}");
@@ -35,21 +35,21 @@ impl<'node, 'room> Project<'node, 'room> {
         fs::set_permissions(self.directory.join(name), fs::Permissions::from_mode(mode)).expect("a mode");
     }
 
-    fn run(&self, command: &str) -> Ran {
+    fn run(&self, command: &str) -> CommandOutput {
         let file = self.directory.join("compose.yaml");
-        let words = command.split(' ').chain(["-f", file.to_str().expect("a path")]);
-        self.manager.rswarm(&words.collect::<Vec<_>>())
+        let args = command.split(' ').chain(["-f", file.to_str().expect("a path")]);
+        self.manager.rswarm(&args.collect::<Vec<_>>())
     }
 
     /// A path as the running container has it.
     fn inside(&self, path: &str) -> PathBuf {
         let format =
             ["service", "ps", "--filter", "desired-state=running", "--format", "{{.ID}}", "shop_web"];
-        let task = self.manager.rswarm(&format).done();
+        let task = self.manager.rswarm(&format).success();
         let pid = self
             .manager
             .rswarm(&["inspect", "--format", "{{.Status.ContainerStatus.PID}}", task.trim()])
-            .done();
+            .success();
         PathBuf::from(format!("/proc/{}/root{path}", pid.trim()))
     }
 
@@ -73,12 +73,12 @@ fn edits_arrive_generated_files_survive_and_a_conflict_changes_nothing() {
         shop.write(name, text);
     }
     shop.write(".rswarmignore", "*.log\n");
-    shop.run("up").done();
+    shop.run("up").success();
     assert_eq!(
         ["/code/app.py", "/code/data/seed", "/code/x.log"].map(|it| shop.read(it)),
         ["1", "1", "NotFound"]
     );
-    assert!(shop.run("up").done().contains("service shop_web unchanged"));
+    assert!(shop.run("up").success().contains("service shop_web unchanged"));
 
     shop.write_inside("/code/cache", "generated");
     shop.write_inside("/code/settings", "container");
@@ -103,28 +103,28 @@ fn edits_arrive_generated_files_survive_and_a_conflict_changes_nothing() {
         shop.run(command).rejected(1, &["changed both", ": settings;", "--on-conflict=keep"]);
     }
     assert_eq!((shop.inside("/"), shop.read("/code/app.py")), (process, "2".to_owned()));
-    shop.run("up --on-conflict=keep").done();
+    shop.run("up --on-conflict=keep").success();
     assert_eq!(files(), ["3", "NotFound", "generated", "container", "1"]);
-    assert!(shop.run("up").done().contains("service shop_web unchanged"));
+    assert!(shop.run("up").success().contains("service shop_web unchanged"));
 
-    shop.manager.rswarm(&["stack", "rollback", "shop"]).done();
+    shop.manager.rswarm(&["stack", "rollback", "shop"]).success();
     assert_eq!(files(), ["2", "NotFound", "generated", "container", "1"]);
     shop.write("settings", "again");
-    shop.run("up --on-conflict=replace").done();
+    shop.run("up --on-conflict=replace").success();
     assert_eq!(shop.read("/code/settings"), "again");
     let snapshots = shop.runner.state.join("volumes/shop_path...cbf29ce484222325/snapshots");
     let snapshot = fs::read_dir(snapshots).expect("a directory").flatten().next().expect("a snapshot");
     assert_eq!(fs::read_to_string(snapshot.path().join("settings")).expect("a file"), "container");
     let name = snapshot.file_name().into_string().expect("a name");
-    shop.runner.rswarm(&["volume", "rm", "--snapshot", &name, "shop_path...cbf29ce484222325"]).done();
+    shop.runner.rswarm(&["volume", "rm", "--snapshot", &name, "shop_path...cbf29ce484222325"]).success();
     assert!(!snapshot.path().exists());
 
     // A fresh checkout has no data directory.
     fs::remove_dir_all(shop.directory.join("data")).expect("a directory");
-    assert!(shop.run("up").done().contains("service shop_web unchanged"));
-    shop.run("down --volumes").done();
-    shop.runner.rswarm(&["volume", "prune", "--all", "--force"]).done();
-    shop.run("up").done();
+    assert!(shop.run("up").success().contains("service shop_web unchanged"));
+    shop.run("down --volumes").success();
+    shop.runner.rswarm(&["volume", "prune", "--all", "--force"]).success();
+    shop.run("up").success();
     assert_eq!(["/data/seed", "/data/row"].map(|it| shop.read(it)), ["1", "1"]);
 }
 
@@ -142,7 +142,7 @@ fn modes_and_owners_survive_and_an_empty_file_keeps_the_containers_writes() {
         shop.chmod(name, mode);
         chown(shop.directory.join(name), Some(70), Some(71)).expect("an owner");
     }
-    shop.run("up").done();
+    shop.run("up").success();
     let metadata =
         |path| shop.inside(path).metadata().map(|it| (it.mode() & 0o777, it.uid(), it.gid())).expect(path);
     let expected = [0o600, 0o755, 0o600, 0o644].map(|mode| (mode, 70, 71));
@@ -151,9 +151,9 @@ fn modes_and_owners_survive_and_an_empty_file_keeps_the_containers_writes() {
 
     shop.write_inside("/acme.json", "certificate");
     shop.write("conf/run", "2");
-    shop.run("up").done();
+    shop.run("up").success();
     assert_eq!(["/acme.json", "/conf/run"].map(|it| shop.read(it)), ["certificate", "2"]);
-    shop.manager.rswarm(&["stack", "rollback", "shop"]).done();
+    shop.manager.rswarm(&["stack", "rollback", "shop"]).success();
     assert_eq!(["/acme.json", "/conf/run"].map(|it| shop.read(it)), ["certificate", "1"]);
 }
 
@@ -163,7 +163,7 @@ fn uploads_outlive_the_manager_that_received_them() {
     let mut nodes = cluster(&sandbox, 3, 1);
     let first = Project::new(&nodes[0], &nodes[0], "'./conf:/conf:ro'");
     first.write("conf/site", "1");
-    first.run("up").done();
+    first.run("up").success();
     let (directory, here) = (first.directory, format!("--constraint-rm=node.id=={}", nodes[0].node_id()));
     nodes[0].stop();
     let there = format!("--constraint-add=node.id=={}", nodes[3].node_id());
@@ -190,14 +190,14 @@ fn a_large_directory_is_imported_once_and_adds_little_to_the_log() {
     // An interrupted import has left a part of the files.
     let partial = node.state.join("volumes/.import/shop_path.pgdata/_data");
     fs::create_dir_all(&partial).and_then(|()| fs::write(partial.join("table"), "part")).expect("a file");
-    let before = written(&node.state.join("raft"));
+    let before = written_bytes(&node.state.join("raft"));
     node.rswarm(&[
         "volume",
         "import",
         "shop_path.pgdata",
         shop.directory.join("pgdata").to_str().expect("a path"),
     ])
-    .done();
+    .success();
     assert_eq!(shop.run("up").err.matches("imported").count(), 0);
     let mut row = [1; 3];
     for (offset, expected) in [(0, &[0; 3]), (20 << 30, b"row")] {
@@ -206,7 +206,7 @@ fn a_large_directory_is_imported_once_and_adds_little_to_the_log() {
             .expect("a file");
         assert_eq!(&row, expected);
     }
-    assert!(written(&node.state.join("raft")).saturating_sub(before) < 64 << 10);
+    assert!(written_bytes(&node.state.join("raft")).saturating_sub(before) < 64 << 10);
 
     shop.write("pgdata/PG_VERSION", "18");
     assert!(shop.run("up").err.contains("PG_VERSION has changed since it was imported"));
@@ -214,12 +214,12 @@ fn a_large_directory_is_imported_once_and_adds_little_to_the_log() {
 }
 
 /// The bytes in the files of a directory, without the zeros of preallocated segments.
-fn written(directory: &Path) -> usize {
-    let of = |path: PathBuf| match fs::read(&path) {
+fn written_bytes(directory: &Path) -> usize {
+    let size_of_entry = |path: PathBuf| match fs::read(&path) {
         Ok(bytes) => bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0),
-        Err(_) => written(&path),
+        Err(_) => written_bytes(&path),
     };
-    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| of(entry.path())).sum()
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| size_of_entry(entry.path())).sum()
 }
 
 #[test]
@@ -229,15 +229,15 @@ fn a_change_of_the_mounts_does_not_hide_the_containers_files() {
     let with = |mounts: &str| Project::new(&node, &node, mounts);
     let shop = with("'./data:/data'");
     shop.write("data/db/seed", "1");
-    shop.run("up").done();
+    shop.run("up").success();
     shop.write_inside("/data/db/row", "1");
 
     assert!(with("'./data:/data:ro'").run("up").err.contains("stays in volume shop_path.data"));
     assert_eq!(shop.read("/data/db/row"), "1");
     with("'./data/db:/db'").run("up").rejected(1, &["without the files in volume shop_path.data: db/row"]);
-    with("'./data:/data', './data/new:/new'").run("up").done();
+    with("'./data:/data', './data/new:/new'").run("up").success();
     shop.write_inside("/data/new/photo", "1");
-    node.rswarm(&["stack", "rollback", "shop"]).done();
+    node.rswarm(&["stack", "rollback", "shop"]).success();
     assert_eq!(["/data/new/photo", "/new/photo"].map(|it| shop.read(it)), ["1", "NotFound"]);
     std::os::unix::fs::symlink("data", shop.directory.join("link")).expect("a link");
     with("'./data:/data', './link:/link'").run("up").rejected(1, &["are the same path"]);
@@ -252,10 +252,10 @@ fn a_change_of_the_mounts_does_not_hide_the_containers_files() {
     let archive = sandbox.path("data.tar").display().to_string();
     let exported = node.rswarm(&["volume", "export", "shop_path.data", "-o", &archive]);
     assert!(exported.code == 0 && exported.err.contains("shop_path.data.new"), "{}", exported.err);
-    node.rswarm(&["volume", "import", "shop_path.storage", &archive]).done();
-    shop.run("up").done();
+    node.rswarm(&["volume", "import", "shop_path.storage", &archive]).success();
+    shop.run("up").success();
     shop.write("storage/db/seed", "2");
-    shop.run("up").done();
+    shop.run("up").success();
     assert_eq!(["/data/db/row", "/data/db/seed"].map(|it| shop.read(it)), ["1", "2"]);
     assert!(
         node.rswarm(&["stack", "rollback", "--to", "1", "shop"])
@@ -279,15 +279,15 @@ fn another_checkout_keeps_owners_modes_and_ignored_files() {
     shop.write("certs/site.key", "1");
     shop.chmod("config", 0o777);
     chown(shop.directory.join("config"), Some(1000), Some(1000)).expect("an owner");
-    shop.run("up").done();
+    shop.run("up").success();
 
     fs::rename(&shop.directory, sandbox.path("laptop")).expect("a directory");
     let deployed = checkout().run("up");
     assert!(deployed.err.contains("missing from this one: site.key"), "{}", deployed.err);
-    assert!(deployed.done().contains("service shop_web unchanged"));
+    assert!(deployed.success().contains("service shop_web unchanged"));
     shop.write("config/new", "1");
-    shop.run("down").done();
-    shop.run("up").done();
+    shop.run("down").success();
+    shop.run("up").success();
     let metadata = |path| shop.inside(path).metadata().map(|it| (it.mode() & 0o777, it.uid())).expect(path);
     assert_eq!(
         [metadata("/config").0, metadata("/config").1, metadata("/config/new").1],

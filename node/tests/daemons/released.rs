@@ -6,25 +6,30 @@ use serde_json::Value;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-fn stored(name: &str) -> PathBuf {
+fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/b9d63a4a").join(name)
 }
 
-/// Asserts that `now` has everything that `then` has. Later versions may add keys.
-fn assert_contains(now: &Value, then: &Value, path: &str) {
-    match (now, then) {
+/// Asserts that `actual` contains everything in `recorded`. Later versions may add keys.
+fn assert_contains(actual: &Value, recorded: &Value, path: &str) {
+    match (actual, recorded) {
         (Value::Object(_), Value::Object(fields)) => {
-            fields.iter().for_each(|(key, then)| assert_contains(&now[key], then, &format!("{path}.{key}")));
+            fields.iter().for_each(|(key, recorded)| {
+                assert_contains(&actual[key], recorded, &format!("{path}.{key}"))
+            });
         }
-        (Value::Array(now), Value::Array(then)) if now.len() == then.len() => {
-            now.iter().zip(then).for_each(|(now, then)| assert_contains(now, then, &format!("{path}[]")));
+        (Value::Array(actual), Value::Array(recorded)) if actual.len() == recorded.len() => {
+            actual
+                .iter()
+                .zip(recorded)
+                .for_each(|(actual, recorded)| assert_contains(actual, recorded, &format!("{path}[]")));
         }
-        _ => assert_eq!(now, then, "{path}"),
+        _ => assert_eq!(actual, recorded, "{path}"),
     }
 }
 
 fn assert_intact(node: &Node<'_>) {
-    node.until("the level rises", |node| {
+    node.until("the feature level rises", |node| {
         node.rswarm(&["status", "--format", "{{.Level}}"]).out.trim()
             == rswarm_control::level::LATEST.to_string()
     });
@@ -34,31 +39,37 @@ fn assert_intact(node: &Node<'_>) {
         ("secrets.json", &["secret", "inspect", "shop_password"]),
         ("configs.json", &["config", "inspect", "shop_page"]),
     ] {
-        let then = serde_json::from_slice(&fs::read(stored(file)).expect("a stored file")).expect("JSON");
-        assert_contains(&serde_json::from_str(&node.rswarm(command).done()).expect("JSON"), &then, file);
+        let recorded =
+            serde_json::from_slice(&fs::read(fixture(file)).expect("a stored file")).expect("JSON");
+        assert_contains(
+            &serde_json::from_str(&node.rswarm(command).success()).expect("JSON"),
+            &recorded,
+            file,
+        );
     }
-    node.rswarm(&["service", "scale", "-q", "plain=1"]).done();
+    node.rswarm(&["service", "scale", "-q", "plain=1"]).success();
     node.until("the route works", |node| {
         node.sandbox.exchange(80, "GET /", "b.test").starts_with("HTTP/1.1 200")
     });
     let copy = node.sandbox.path("password");
-    node.rswarm(&["cp", "plain.1:/run/secrets/shop_password", copy.to_str().expect("a path")]).done();
+    node.rswarm(&["cp", "plain.1:/run/secrets/shop_password", copy.to_str().expect("a path")]).success();
     assert_eq!(fs::read_to_string(copy).expect("the copy"), "hunter2");
-    node.rswarm(&["stack", "rollback", "-d", "shop"]).done();
+    node.rswarm(&["stack", "rollback", "-d", "shop"]).success();
     let format = "{{.Spec.TaskTemplate.ContainerSpec.Domainname}}";
-    assert_eq!(node.rswarm(&["service", "inspect", "--format", format, "shop_web"]).done(), "shop.test\n");
+    assert_eq!(node.rswarm(&["service", "inspect", "--format", format, "shop_web"]).success(), "shop.test\n");
 }
 
 #[test]
 fn the_state_directory_of_b9d63a4a_opens_intact() {
     let Some(sandbox) = Sandbox::open() else { return };
     let mut node = sandbox.machine("n1");
-    let archive = flate2::read::GzDecoder::new(File::open(stored("state.tar.gz")).expect("a stored file"));
+    let archive = flate2::read::GzDecoder::new(File::open(fixture("state.tar.gz")).expect("a stored file"));
     tar::Archive::new(archive).unpack(&node.state).expect("the archive unpacks");
     node.start();
     assert_intact(&node);
-    assert!(node.rswarm(&["volume", "ls", "-q"]).done().contains("kept"));
-    let upgraded = node.rswarm(&["version", "--format", "{{.Server.Version}} {{.Server.GitCommit}}"]).done();
+    assert!(node.rswarm(&["volume", "ls", "-q"]).success().contains("kept"));
+    let upgraded =
+        node.rswarm(&["version", "--format", "{{.Server.Version}} {{.Server.GitCommit}}"]).success();
     assert_eq!(upgraded.trim(), concat!(env!("CARGO_PKG_VERSION"), " ", env!("RSWARM_BUILD_COMMIT")));
 }
 
@@ -67,10 +78,10 @@ fn a_backup_of_b9d63a4a_is_restored_intact() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = sandbox.daemon("n1");
     let [backup, passphrase] =
-        ["cluster.backup", "passphrase"].map(|name| stored(name).display().to_string());
+        ["cluster.backup", "passphrase"].map(|name| fixture(name).display().to_string());
     node.rswarm(&["restore", &backup, "--passphrase-file", &passphrase, "--listen-addr", "127.0.0.2:2377"])
-        .done();
-    let old = node.rswarm(&["node", "ls", "--format", "{{.ID}}"]).done().replace(&node.node_id(), "");
-    node.rswarm(&["node", "rm", "--force", old.trim()]).done();
+        .success();
+    let old = node.rswarm(&["node", "ls", "--format", "{{.ID}}"]).success().replace(&node.node_id(), "");
+    node.rswarm(&["node", "rm", "--force", old.trim()]).success();
     assert_intact(&node);
 }

@@ -1,5 +1,4 @@
-//! Sets of declared objects on real daemons: applied as a whole, rehearsed, planned, repeated, pruned, rolled back and
-//! removed.
+//! Apply sets on real daemons: atomic applies, dry runs, plans, retries, pruning, rollbacks and removal.
 
 use crate::sandbox::{Node, Sandbox, cluster};
 use rswarm_control::admission::{DeclaredService, DeclaredSet, Joined, NetworkSpec};
@@ -27,20 +26,20 @@ fn shop(services: Vec<DeclaredService>) -> pb::DeclaredSet {
 }
 
 fn apply(node: &Node<'_>, set: pb::DeclaredSet) -> Result<Vec<String>, String> {
-    let response = node.ask(async |mut client| client.control.apply_set(set).await);
+    let response = node.call(async |mut client| client.control.apply_set(set).await);
     let response = response.map_err(|status| status.message().to_owned())?.into_inner();
-    let output = |object: &pb::apply_set_response::Object| {
+    let describe = |object: &pb::apply_set_response::Object| {
         format!("{} {} {}", object.kind, object.name, object.done().as_str_name())
     };
-    Ok(response.objects.iter().map(output).collect())
+    Ok(response.objects.iter().map(describe).collect())
 }
 
 fn names(node: &Node<'_>, kind: &str) -> Vec<String> {
-    node.rswarm(&[kind, "ls", "--format", "{{.Name}}"]).done().lines().map(str::to_owned).collect()
+    node.rswarm(&[kind, "ls", "--format", "{{.Name}}"]).success().lines().map(str::to_owned).collect()
 }
 
 #[test]
-fn a_set_is_rehearsed_applied_and_pruned_as_a_whole() {
+fn a_set_is_planned_applied_and_pruned_atomically() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 2, 0);
     // The second node forwards the requests to the leader.
@@ -48,9 +47,9 @@ fn a_set_is_rehearsed_applied_and_pruned_as_a_whole() {
     let set = shop(vec![service("shop_db", "rswarm/demo", &[]), service("shop_web", "rswarm/demo", &[])]);
 
     let planned = pb::PlannedRequest { what: Some(What::ApplySet(set.clone())) };
-    let rehearsed = node.ask(async |mut client| client.diagnostics.rehearse(planned).await);
-    let rehearsed = rehearsed.expect("it is admitted").into_inner();
-    assert!(rehearsed.settled && rehearsed.places.len() == 2, "{rehearsed:?}");
+    let dry_run = node.call(async |mut client| client.diagnostics.rehearse(planned).await);
+    let dry_run = dry_run.expect("the request is accepted").into_inner();
+    assert!(dry_run.settled && dry_run.places.len() == 2, "{dry_run:?}");
     assert!(names(node, "service").is_empty(), "a dry run changes nothing");
 
     let broken = service("shop_web", "rswarm/demo", &["colour"]);
@@ -59,15 +58,15 @@ fn a_set_is_rehearsed_applied_and_pruned_as_a_whole() {
     assert!(output.contains("service shop_web") && output.contains("colour"), "{output}");
     assert!(names(node, "service").is_empty(), "nothing of it is applied");
 
-    let plan = pb::ApplyPlanRequest { plan: rehearsed.plan };
-    let applied = node.ask(async |mut client| client.diagnostics.apply_plan(plan).await);
+    let plan = pb::ApplyPlanRequest { plan: dry_run.plan };
+    let applied = node.call(async |mut client| client.diagnostics.apply_plan(plan).await);
     let applied = applied.expect("the plan still holds").into_inner();
     assert_eq!((applied.name.as_str(), applied.set.map(|set| set.objects.len())), ("shop", Some(3)));
     assert_eq!(names(node, "service"), ["shop_db", "shop_web"]);
-    let output = apply(node, set).expect("it is admitted");
+    let output = apply(node, set).expect("the request is accepted");
     assert!(output.iter().all(|line| line.ends_with("DONE_UNCHANGED")), "{output:?}");
 
-    let output = apply(node, shop(vec![])).expect("it is admitted");
+    let output = apply(node, shop(vec![])).expect("the request is accepted");
     assert_eq!(output.len(), 3, "{output:?}");
     assert!(names(node, "service").is_empty());
     node.until("the network goes with its last task", |node| {
@@ -83,47 +82,48 @@ fn a_repeated_request_applies_a_set_once() {
     let send = |set: pb::DeclaredSet| {
         let mut request = tonic::Request::new(set);
         request.metadata_mut().insert(REQUEST_ID, "0".repeat(32).parse().expect("digits"));
-        let response = nodes[0].ask(async |mut client| client.control.apply_set(request).await);
-        response.expect("it is admitted").into_inner()
+        let response = nodes[0].call(async |mut client| client.control.apply_set(request).await);
+        response.expect("the request is accepted").into_inner()
     };
     assert!(!send(set.clone()).repeated);
-    nodes[0].rswarm(&["service", "scale", "-d", "shop_web=3"]).done();
+    nodes[0].rswarm(&["service", "scale", "-d", "shop_web=3"]).success();
     assert!(send(set.clone()).repeated);
     let replicas = |node: &Node<'_>| {
         node.rswarm(&["service", "inspect", "--format", "{{.Spec.Mode.Replicated.Replicas}}", "shop_web"])
-            .done()
+            .success()
     };
     assert_eq!(
         replicas(&nodes[0]).trim(),
         "3",
-        "the answer to the first request is repeated, not its effect"
+        "the response to the first request is repeated, not its effect"
     );
-    apply(&nodes[0], set).expect("it is admitted");
+    apply(&nodes[0], set).expect("the request is accepted");
     assert_eq!(replicas(&nodes[0]).trim(), "1", "the set declares the number");
 }
 
 #[test]
-fn a_set_returns_to_an_earlier_release_and_is_removed_with_its_history() {
+fn a_set_rolls_back_to_an_earlier_release_and_is_removed_with_its_history() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 2, 0);
     let node = &nodes[1];
     let web = || service("shop_web", "rswarm/demo", &[]);
-    apply(node, shop(vec![web()])).expect("it is admitted");
-    apply(node, shop(vec![web(), service("shop_db", "rswarm/demo", &[])])).expect("it is admitted");
+    apply(node, shop(vec![web()])).expect("the request is accepted");
+    apply(node, shop(vec![web(), service("shop_db", "rswarm/demo", &[])])).expect("the request is accepted");
 
     let rollback =
         pb::RollbackSetRequest { owner: "shop".into(), to: 0, author: "ann".into(), abandon_data: false };
-    let response = node.ask(async |mut client| client.control.rollback_set(rollback).await);
+    let response = node.call(async |mut client| client.control.rollback_set(rollback).await);
     let objects = response.expect("there is an earlier release").into_inner().objects;
     let removed = objects.iter().filter(|object| object.done() == pb::apply_set_response::Done::Removed);
     assert_eq!(removed.map(|object| object.name.as_str()).collect::<Vec<_>>(), ["shop_db"]);
     assert_eq!(names(node, "service"), ["shop_web"]);
 
     let label = "com.docker.stack.namespace=blog";
-    node.rswarm(&["service", "create", "-d", "--name", "blog_web", "--label", label, "rswarm/demo"]).done();
+    node.rswarm(&["service", "create", "-d", "--name", "blog_web", "--label", label, "rswarm/demo"])
+        .success();
     let list = |owners: Vec<String>| {
         let request = pb::ListSetsRequest { owners };
-        let response = node.ask(async |mut client| client.control.list_sets(request).await);
+        let response = node.call(async |mut client| client.control.list_sets(request).await);
         response.map(|response| response.into_inner().sets)
     };
     let sets = list(Vec::new()).expect("all of them");
@@ -138,7 +138,7 @@ fn a_set_returns_to_an_earlier_release_and_is_removed_with_its_history() {
 
     for owner in ["blog", "shop"] {
         let request = pb::RemoveSetRequest { owner: owner.into() };
-        let response = node.ask(async |mut client| client.control.remove_set(request).await);
+        let response = node.call(async |mut client| client.control.remove_set(request).await);
         assert!(!response.expect("it exists").into_inner().objects.is_empty());
         let gone = list(vec![owner.into()]).expect_err("it is gone");
         assert_eq!(gone.code(), tonic::Code::NotFound, "{gone}");
@@ -147,13 +147,13 @@ fn a_set_returns_to_an_earlier_release_and_is_removed_with_its_history() {
 }
 
 #[test]
-fn a_repeated_rollback_is_answered_though_its_release_is_forgotten() {
+fn a_retried_rollback_succeeds_after_its_release_is_pruned() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
     for number in 1..=Release::KEPT_MAX as u32 {
         let spec = ServiceSpec::new("shop_web", number % 2, ContainerSpec::new("rswarm/demo"));
         let web = DeclaredService { spec, ..service("shop_web", "rswarm/demo", &["replicas"]) };
-        apply(&nodes[0], shop(vec![web])).expect("it is admitted");
+        apply(&nodes[0], shop(vec![web])).expect("the request is accepted");
     }
     let send = || {
         let rollback = pb::RollbackSetRequest {
@@ -164,8 +164,8 @@ fn a_repeated_rollback_is_answered_though_its_release_is_forgotten() {
         };
         let mut request = tonic::Request::new(rollback);
         request.metadata_mut().insert(REQUEST_ID, "0".repeat(32).parse().expect("digits"));
-        let response = nodes[0].ask(async |mut client| client.control.rollback_set(request).await);
-        response.expect("it is carried out once").into_inner().repeated
+        let response = nodes[0].call(async |mut client| client.control.rollback_set(request).await);
+        response.expect("the rollback succeeds").into_inner().repeated
     };
     assert_eq!([send(), send()], [false, true]);
 }

@@ -9,8 +9,8 @@ use std::fs;
 /// Creates a service whose task exits with 0 on SIGTERM, and would then never be restarted.
 fn create(manager: &Node<'_>, name: &str, options: &[&str], args: &[&str]) -> String {
     let create = ["service", "create", "--restart-condition", "on-failure", "--name", name];
-    manager.rswarm(&[&create[..], options, &["rswarm/demo"], args].concat()).done();
-    running(manager, name).expect("it runs").0
+    manager.rswarm(&[&create[..], options, &["rswarm/demo"], args].concat()).success();
+    running(manager, name).expect("the process is running").0
 }
 
 /// The ID and the node of a service's running task.
@@ -50,16 +50,16 @@ fn stateless_tasks_move_and_tasks_with_volumes_return_after_the_boot() {
     let mut nodes = cluster(&sandbox, 1, 1);
     let [manager, worker] = &mut nodes[..] else { unreachable!() };
     let (manager_id, worker_id) = (manager.node_id(), worker.node_id());
-    manager.rswarm(&["node", "update", "--availability", "pause", &manager_id]).done();
+    manager.rswarm(&["node", "update", "--availability", "pause", &manager_id]).success();
     let (web, db) = web_and_db(manager, &[]);
-    manager.rswarm(&["node", "update", "--availability", "active", &manager_id]).done();
+    manager.rswarm(&["node", "update", "--availability", "active", &manager_id]).success();
 
-    assert_eq!(worker.rswarm(&["prepare-shutdown"]).done(), "Stopped 2 tasks.\n");
+    assert_eq!(worker.rswarm(&["prepare-shutdown"]).success(), "Stopped 2 tasks.\n");
     assert_stopped_in_order(worker, &web, &db);
     manager.until("web has moved", |node| running(node, "web").is_some_and(|(_, on)| on == manager_id));
     assert_eq!(running(manager, "db"), None);
     assert!(manager.rswarm(&["status"]).out.contains("is shutting down"));
-    let tasks = manager.rswarm(&["service", "ps", "db", "web"]).done();
+    let tasks = manager.rswarm(&["service", "ps", "db", "web"]).success();
     assert!(!tasks.contains("Orphaned") && !tasks.contains("Failed"), "{tasks}");
 
     worker.stop();
@@ -74,7 +74,7 @@ fn without_a_leader_tasks_stop_in_order_and_do_not_count_as_completed() {
     let [manager, worker] = &mut nodes[..] else { unreachable!() };
     let (web, db) = web_and_db(manager, &["--constraint", "node.role==worker"]);
     manager.stop();
-    assert_eq!(worker.rswarm(&["prepare-shutdown"]).done(), "Stopped 2 tasks.\n");
+    assert_eq!(worker.rswarm(&["prepare-shutdown"]).success(), "Stopped 2 tasks.\n");
     assert_stopped_in_order(worker, &web, &db);
     worker.stop();
     worker.start();
@@ -89,8 +89,8 @@ fn without_a_daemon_tasks_stop_in_order_and_do_not_count_as_completed() {
     let (web, db) = web_and_db(&node, &[]);
     node.stop();
     assert_eq!(exit(&node, &db), None, "containers outlive the daemon");
-    let state = node.state.to_str().expect("a readable path");
-    assert_eq!(node.rswarm(&["prepare-shutdown", "--state-dir", state]).done(), "Stopped 2 tasks.\n");
+    let state = node.state.to_str().expect("a UTF-8 path");
+    assert_eq!(node.rswarm(&["prepare-shutdown", "--state-dir", state]).success(), "Stopped 2 tasks.\n");
     assert_stopped_in_order(&node, &web, &db);
     node.start();
     node.until("db is back", |node| is_replaced(node, "db", &db));
@@ -103,7 +103,8 @@ fn a_shim_that_gets_sigterm_sends_the_stop_signal_and_waits_for_the_grace_period
     let polite = create(&node, "polite", &["--stop-signal", "SIGINT"], &["--ignore-sigterm"]);
     let stubborn = create(&node, "stubborn", &["--stop-grace-period", "500ms"], &["--ignore-sigterm"]);
     for (service, task, code) in [("polite", &polite, 0), ("stubborn", &stubborn, 137)] {
-        let state = fs::read(sandbox.path("n1/containers").join(task).join("state.json")).expect("it runs");
+        let state = fs::read(sandbox.path("n1/containers").join(task).join("state.json"))
+            .expect("the process is running");
         let state: RunningRecord = serde_json::from_slice(&state).expect("a record");
         kill(Pid::from_raw(state.shim_pid), Signal::SIGTERM).expect("the shim runs");
         node.until("the task is replaced", |node| is_replaced(node, service, task));

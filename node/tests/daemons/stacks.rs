@@ -29,12 +29,12 @@ volumes:
   data:
 ";
 
-/// A project in a directory of its own, and a node on which its commands are typed.
-struct Project<'node, 'room>(&'node Node<'room>);
+/// A project in its own directory, and the node that runs its commands.
+struct Project<'node, 'sandbox>(&'node Node<'sandbox>);
 
 impl Project<'_, '_> {
     fn path(&self, name: &str) -> String {
-        self.0.sandbox.path("shop").join(name).to_str().expect("a readable path").to_owned()
+        self.0.sandbox.path("shop").join(name).to_str().expect("a UTF-8 path").to_owned()
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -44,24 +44,24 @@ impl Project<'_, '_> {
 
     fn deploy(&self, options: &[&str]) -> BTreeSet<String> {
         let file = self.path("compose.yaml");
-        let words = [&["stack", "deploy", "-c", &file][..], options, &["shop"]].concat();
-        self.0.rswarm(&words).done().lines().map(str::to_owned).collect()
+        let args = [&["stack", "deploy", "-c", &file][..], options, &["shop"]].concat();
+        self.0.rswarm(&args).success().lines().map(str::to_owned).collect()
     }
 
     fn replicas(&self) -> String {
         let format = ["service", "inspect", "--format", "{{.Spec.Mode.Replicated.Replicas}}", "shop_web"];
-        self.0.rswarm(&format).done().trim().to_owned()
+        self.0.rswarm(&format).success().trim().to_owned()
     }
 
     /// The text of a file in the first task of the service `web`.
     fn file(&self, name: &str) -> String {
         let copy = self.path("copy");
-        self.0.rswarm(&["cp", &format!("shop_web.1:{name}"), &copy]).done();
-        fs::read_to_string(copy).expect("it was copied")
+        self.0.rswarm(&["cp", &format!("shop_web.1:{name}"), &copy]).success();
+        fs::read_to_string(copy).expect("the copy exists")
     }
 
     fn names(&self, kind: &str) -> Vec<String> {
-        self.0.rswarm(&[kind, "ls", "--format", "{{.Name}}"]).done().lines().map(str::to_owned).collect()
+        self.0.rswarm(&[kind, "ls", "--format", "{{.Name}}"]).success().lines().map(str::to_owned).collect()
     }
 }
 
@@ -79,7 +79,7 @@ fn a_stack_changes_only_where_its_files_do() {
     shop.write("key", "hunter2");
 
     let plan = nodes[0].rswarm(&["stack", "deploy", "--dry-run", "-c", &shop.path("compose.yaml"), "shop"]);
-    assert!(plan.done().contains("shop_web"), "the plan names the services");
+    assert!(plan.success().contains("shop_web"), "the plan names the services");
     assert!(shop.names("service").is_empty(), "a dry run changes nothing");
 
     let created = [
@@ -92,11 +92,11 @@ fn a_stack_changes_only_where_its_files_do() {
     assert_eq!(shop.deploy(&[]), lines(&created));
     assert_eq!((shop.file("/site"), shop.file("/run/secrets/key")), ("one\n".into(), "hunter2".into()));
 
-    nodes[0].rswarm(&["service", "scale", "-d", "shop_web=2"]).done();
+    nodes[0].rswarm(&["service", "scale", "-d", "shop_web=2"]).success();
     let unchanged = created.map(|line| line.replace("created", "unchanged"));
     assert_eq!(shop.deploy(&[]), BTreeSet::from(unchanged));
     assert_eq!(shop.replicas(), "2", "the file does not say how many");
-    let releases = || nodes[0].rswarm(&["stack", "history", "--format", "{{.Release}}", "shop"]).done();
+    let releases = || nodes[0].rswarm(&["stack", "history", "--format", "{{.Release}}", "shop"]).success();
     assert_eq!(releases(), "1\n", "nothing has changed");
 
     shop.write("site.conf", "two\n");
@@ -116,17 +116,17 @@ fn a_stack_changes_only_where_its_files_do() {
     rejected.rejected(1, &["compose.yaml:10: ", "colour"]);
     assert_eq!(releases(), "2\n1\n", "a file with a mistake changes nothing");
 
-    nodes[0].rswarm(&["stack", "rollback", "shop"]).done();
+    nodes[0].rswarm(&["stack", "rollback", "shop"]).success();
     assert_eq!((shop.file("/site"), shop.replicas()), ("one\n".into(), "2".into()));
     assert_eq!(releases(), "3\n2\n1\n");
 
-    nodes[0].rswarm(&["stack", "rm", "shop"]).done();
+    nodes[0].rswarm(&["stack", "rm", "shop"]).success();
     assert!(shop.names("service").is_empty());
     nodes[0].until("the network goes with its last task", |_| {
         !shop.names("network").contains(&"shop_back".into())
     });
     assert_eq!(shop.names("volume"), ["shop_data"], "volumes stay");
-    let output = nodes[0].rswarm(&["down", "--volumes", "-p", "shop"]).done();
+    let output = nodes[0].rswarm(&["down", "--volumes", "-p", "shop"]).success();
     assert!(output.starts_with("volume shop_data removed from "), "{output}");
     assert!(shop.names("volume").is_empty());
 }
@@ -139,8 +139,8 @@ fn a_project_has_the_name_of_its_directory() {
     shop.write("compose.yaml", "services:\n  web:\n    image: ${IMAGE}\n    profiles: [test]\n");
     shop.write(".env", "IMAGE=rswarm/demo\n");
     let file = shop.path("compose.yaml");
-    nodes[0].rswarm(&["up", "-d", "--profile", "test", "-f", &file]).done();
-    let listed = |words: &[&str]| nodes[0].rswarm(words).done();
+    nodes[0].rswarm(&["up", "-d", "--profile", "test", "-f", &file]).success();
+    let listed = |args: &[&str]| nodes[0].rswarm(args).success();
     assert_eq!(listed(&["stack", "ls", "--format", "{{.Name}} {{.Services}}"]), "shop 1\n");
     assert_eq!(
         listed(&["stack", "services", "--format", "{{.Name}} {{.Image}}", "shop"]),
@@ -149,30 +149,30 @@ fn a_project_has_the_name_of_its_directory() {
     nodes[0].until("the service has a task", |node| {
         node.rswarm(&["stack", "ps", "--format", "{{.Name}}", "shop"]).out == "shop_web.1\n"
     });
-    nodes[0].rswarm(&["down", "-f", &file]).done();
+    nodes[0].rswarm(&["down", "-f", &file]).success();
     assert!(shop.names("service").is_empty());
     nodes[0].rswarm(&["stack", "ps", "shop"]).rejected(1, &["shop"]);
 }
 
 #[test]
-fn volumes_are_removed_from_all_nodes_that_are_on() {
+fn volumes_are_removed_from_all_online_nodes() {
     let Some(sandbox) = Sandbox::open() else { return };
     let mut nodes = cluster(&sandbox, 1, 1);
     let text = "services:\n  db:\n    image: rswarm/demo\n    volumes: ['data:/data']\n    deploy: {mode: global}\n\
                 volumes:\n  data:\n";
     Project(&nodes[0]).write("compose.yaml", text);
-    let volumes = |node: &Node<'_>| node.rswarm(&["volume", "ls", "-q"]).done();
+    let volumes = |node: &Node<'_>| node.rswarm(&["volume", "ls", "-q"]).success();
     let deploy = |nodes: &[Node<'_>]| {
         Project(&nodes[0]).deploy(&[]);
         assert!(nodes.iter().all(|node| volumes(node) == "shop_data\n"), "each node has a task");
     };
     deploy(&nodes);
-    let output = nodes[0].rswarm(&["down", "--volumes", "-p", "shop"]).done();
+    let output = nodes[0].rswarm(&["down", "--volumes", "-p", "shop"]).success();
     assert_eq!(output.lines().filter(|line| line.starts_with("volume shop_data removed from ")).count(), 2);
     assert!(nodes.iter().all(|node| volumes(node).is_empty()));
 
     deploy(&nodes);
-    nodes[0].rswarm(&["stack", "rm", "shop"]).done();
+    nodes[0].rswarm(&["stack", "rm", "shop"]).success();
     nodes[1].stop();
     nodes[0].until("the other node is down", |node| {
         node.rswarm(&["node", "ls", "--format", "{{.Status}}"]).out.to_lowercase().contains("down")
@@ -197,7 +197,7 @@ fn files_are_merged_without_a_daemon() {
         command.args(["stack", "config"]).args(options).current_dir(directory.path()).env_remove("TAG");
         let output = command.output().expect("the binary runs");
         assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).expect("it is text")
+        String::from_utf8(output.stdout).expect("valid UTF-8")
     };
     let merged = config(&[]);
     assert!(merged.contains("nginx:1.27") && merged.contains("user: www"), "{merged}");

@@ -1,15 +1,15 @@
-//! Tests with real daemons and a registry: the image that a tag means for a service, whichever manager leads,
-//! and images that outlive the machine on which they were loaded.
+//! Tag resolution with real daemons and a registry: the result does not depend on the leader, and images outlive the
+//! machine on which they were loaded.
 
 use std::fs;
 use std::time::{Duration, Instant};
 
 use crate::image_kit::registry::{Auth, Registry};
 use crate::image_kit::{Layer, docker_archive};
-use crate::sandbox::{Node, Ran, Sandbox, cluster};
+use crate::sandbox::{CommandOutput, Node, Sandbox, cluster};
 
 /// An address at which no registry listens.
-const NOWHERE: &str = "127.0.0.1:9";
+const UNREACHABLE_REGISTRY: &str = "127.0.0.1:9";
 
 fn layers(text: &str) -> [Vec<u8>; 1] {
     [Layer::new().file("what", text).end()]
@@ -19,62 +19,62 @@ fn layers(text: &str) -> [Vec<u8>; 1] {
 fn load(node: &Node<'_>, name: &str, text: &str) -> String {
     let archive = node.sandbox.path(&format!("{text}.tar"));
     fs::write(&archive, docker_archive(&[name], &layers(text))).expect("a file");
-    node.rswarm(&["image", "load", "--input", archive.to_str().expect("a readable path")]).done();
+    node.rswarm(&["image", "load", "--input", archive.to_str().expect("a UTF-8 path")]).success();
     digest(node, name)
 }
 
 fn digest(node: &Node<'_>, name: &str) -> String {
-    node.rswarm(&["image", "inspect", "--format", "{{.Digest}}", name]).done().trim().to_owned()
+    node.rswarm(&["image", "inspect", "--format", "{{.Digest}}", name]).success().trim().to_owned()
 }
 
 /// The digest of the image that a service runs.
-fn runs(node: &Node<'_>, service: &str) -> String {
+fn service_digest(node: &Node<'_>, service: &str) -> String {
     let format = "{{.Spec.TaskTemplate.ContainerSpec.Image}}";
-    let image = node.rswarm(&["service", "inspect", "--format", format, service]).done();
+    let image = node.rswarm(&["service", "inspect", "--format", format, service]).success();
     image.trim().rsplit_once('@').map(|(_, digest)| digest.to_owned()).unwrap_or_default()
 }
 
-fn create(node: &Node<'_>, name: &str, image: &str, more: &[&str]) -> Ran {
-    let words = ["service", "create", "-d", "--restart-condition", "none", "--name", name];
-    node.rswarm(&[&words, more, &[image]].concat())
+fn create(node: &Node<'_>, name: &str, image: &str, more: &[&str]) -> CommandOutput {
+    let args = ["service", "create", "-d", "--restart-condition", "none", "--name", name];
+    node.rswarm(&[&args, more, &[image]].concat())
 }
 
-fn has(node: &Node<'_>, digest: &str) -> bool {
+fn has_image(node: &Node<'_>, digest: &str) -> bool {
     node.rswarm(&["image", "inspect", digest]).code == 0
 }
 
 #[test]
-fn without_a_registry_a_tag_means_the_image_of_the_contacted_manager() {
+fn without_a_registry_a_tag_resolves_to_the_image_of_the_contacted_manager() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 2, 0);
-    let name = format!("{NOWHERE}/shop:latest");
+    let name = format!("{UNREACHABLE_REGISTRY}/shop:latest");
     // The first node is the leader.
     let old = load(&nodes[0], &name, "old");
     let created = create(&nodes[0], "shop", &name, &[]);
     assert!(created.err.contains(&format!("{name} is {}, from node", &old[..19])), "{created}");
-    created.done();
+    created.success();
     let new = load(&nodes[1], &name, "new");
     let updated = nodes[1].rswarm(&["service", "update", "-d", "--image", &name, "shop"]);
     assert!(updated.err.contains("managers have different images under the name"), "{updated}");
     assert!(updated.err.contains(&old[..19]) && updated.err.contains(&new[..19]), "{updated}");
-    updated.done();
-    assert_eq!(runs(&nodes[0], "shop"), new);
-    create(&nodes[1], "another", &name, &[]).done();
-    assert_eq!(runs(&nodes[0], "another"), new);
+    updated.success();
+    assert_eq!(service_digest(&nodes[0], "shop"), new);
+    create(&nodes[1], "another", &name, &[]).success();
+    assert_eq!(service_digest(&nodes[0], "another"), new);
 }
 
 #[test]
 fn the_registry_takes_precedence_over_images_on_managers() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
     let nodes = cluster(&sandbox, 2, 0);
     let name = format!("{}/app:latest", registry.address);
     let (old, _) = registry.offer("app", "latest", &layers("old"));
     for node in &nodes {
-        node.rswarm(&["image", "pull", &name]).done();
+        node.rswarm(&["image", "pull", &name]).success();
     }
-    create(&nodes[0], "app", &name, &[]).done();
-    assert_eq!(runs(&nodes[0], "app"), old.to_string());
+    create(&nodes[0], "app", &name, &[]).success();
+    assert_eq!(service_digest(&nodes[0], "app"), old.to_string());
     let (new, _) = registry.offer("app", "latest", &layers("new"));
     let updated = nodes[1].rswarm(&["service", "update", "-d", "--image", &name, "app"]);
     assert!(
@@ -82,37 +82,37 @@ fn the_registry_takes_precedence_over_images_on_managers() {
         "{updated}"
     );
     assert!(!updated.err.contains("Warning"), "{updated}");
-    assert_eq!(runs(&nodes[0], "app"), new.to_string());
+    assert_eq!(service_digest(&nodes[0], "app"), new.to_string());
 
     // A wrong tag in an update does not stop any task.
     let wrong = format!("{}/app:9.9", registry.address);
-    let output = ["the registry has no such image, and no manager has it", "image load"];
-    nodes[1].rswarm(&["service", "update", "-d", "--image", &wrong, "app"]).rejected(1, &output);
-    create(&nodes[0], "wrong", &wrong, &[]).rejected(1, &output);
-    assert_eq!(runs(&nodes[0], "app"), new.to_string());
+    let expected = ["the registry has no such image, and no manager has it", "image load"];
+    nodes[1].rswarm(&["service", "update", "-d", "--image", &wrong, "app"]).rejected(1, &expected);
+    create(&nodes[0], "wrong", &wrong, &[]).rejected(1, &expected);
+    assert_eq!(service_digest(&nodes[0], "app"), new.to_string());
     // An image that the registry does not have may be on a manager.
     let by_hand = load(&nodes[0], &wrong, "by-hand");
-    create(&nodes[1], "right", &wrong, &[]).done();
-    assert_eq!(runs(&nodes[0], "right"), by_hand);
+    create(&nodes[1], "right", &wrong, &[]).success();
+    assert_eq!(service_digest(&nodes[0], "right"), by_hand);
 }
 
 #[test]
-fn a_login_on_the_manager_where_the_command_is_typed_is_enough_for_all_nodes() {
+fn a_login_on_the_contacted_manager_is_enough_for_all_nodes() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
     let (image, _) = registry.offer("x", "1", &layers("vault"));
     registry.guard(Auth::Basic("Basic dTpw".into()));
     let nodes = cluster(&sandbox, 2, 1);
     let address = registry.address.to_string();
-    nodes[1].rswarm(&["login", "-u", "u", "-p", "p", &address]).done();
+    nodes[1].rswarm(&["login", "-u", "u", "-p", "p", &address]).success();
     let created = create(&nodes[1], "x", &format!("{address}/x:1"), &["--mode", "global"]);
     assert!(!created.err.contains("Warning"), "{created}");
-    created.done();
-    assert_eq!(runs(&nodes[0], "x"), image.to_string());
+    created.success();
+    assert_eq!(service_digest(&nodes[0], "x"), image.to_string());
     for node in &nodes {
-        node.until("it has the image", |node| has(node, image.as_str()));
+        node.until("the node has the image", |node| has_image(node, image.as_str()));
     }
-    let tasks = nodes[0].rswarm(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "x"]).done();
+    let tasks = nodes[0].rswarm(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "x"]).success();
     assert!(!tasks.contains("credentials"), "no task has failed for it: {tasks}");
 }
 
@@ -120,38 +120,38 @@ fn a_login_on_the_manager_where_the_command_is_typed_is_enough_for_all_nodes() {
 fn managers_keep_the_images_of_current_and_previous_specs() {
     let Some(sandbox) = Sandbox::open() else { return };
     let mut nodes = cluster(&sandbox, 3, 0);
-    let name = format!("{NOWHERE}/db:15");
+    let name = format!("{UNREACHABLE_REGISTRY}/db:15");
     let first = load(&nodes[0], &name, "first");
-    create(&nodes[0], "db", &name, &["--replicas", "0"]).done();
+    create(&nodes[0], "db", &name, &["--replicas", "0"]).success();
     for node in &nodes[1..] {
-        node.until("it has copied the image", |node| has(node, &first));
+        node.until("the node has copied the image", |node| has_image(node, &first));
         assert_eq!(digest(node, &name), first, "it is known by its name there, too");
     }
     // A manager that was down copies the new image and the previous one.
     nodes[2].stop();
     let second = load(&nodes[0], &name, "second");
-    nodes[0].rswarm(&["service", "update", "-d", "--image", &name, "db"]).done();
-    nodes[1].until("it has copied the image", |node| has(node, &second));
+    nodes[0].rswarm(&["service", "update", "-d", "--image", &name, "db"]).success();
+    nodes[1].until("the node has copied the image", |node| has_image(node, &second));
     assert_eq!(digest(&nodes[1], &name), second);
     let pruned = nodes[0].rswarm(&["image", "prune", "-a", "-f"]);
     assert!(pruned.err.contains("service db names it"), "{pruned}");
-    pruned.done();
-    assert!(has(&nodes[0], &first) && has(&nodes[0], &second));
+    pruned.success();
+    assert!(has_image(&nodes[0], &first) && has_image(&nodes[0], &second));
     nodes[0].rswarm(&["image", "rm", &name]).rejected(1, &["service db", "force"]);
     nodes[2].start();
-    nodes[2].until("it has copied the image", |node| has(node, &second));
+    nodes[2].until("the node has copied the image", |node| has_image(node, &second));
 
     // Images that were only loaded are pruned, and those of a service after its removal.
-    let loose = load(&nodes[0], "loose:1", "loose");
-    nodes[0].rswarm(&["service", "rm", "db"]).done();
+    let unused = load(&nodes[0], "loose:1", "loose");
+    nodes[0].rswarm(&["service", "rm", "db"]).success();
     nodes[0].until("all of it is pruned", |node| {
-        node.rswarm(&["image", "prune", "-a", "-f"]).done();
-        [&first, &second, &loose].iter().all(|digest| !has(node, digest))
+        node.rswarm(&["image", "prune", "-a", "-f"]).success();
+        [&first, &second, &unused].iter().all(|digest| !has_image(node, digest))
     });
 }
 
 #[test]
-fn a_registry_that_says_nothing_delays_a_service_only_once() {
+fn an_unresponsive_registry_delays_a_service_only_once() {
     let Some(sandbox) = Sandbox::open() else { return };
     let listener = sandbox.netns.run(|| std::net::TcpListener::bind("127.0.0.1:0")).expect("the namespace");
     let listener = listener.expect("a port");
@@ -159,27 +159,27 @@ fn a_registry_that_says_nothing_delays_a_service_only_once() {
     let nodes = cluster(&sandbox, 2, 0);
     let name = format!("{address}/mute:1");
     let loaded = load(&nodes[1], &name, "mute");
-    create(&nodes[1], "one", &name, &[]).done();
-    let begun = Instant::now();
-    create(&nodes[1], "two", &name, &[]).done();
-    assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
-    assert_eq!(runs(&nodes[0], "two"), loaded);
+    create(&nodes[1], "one", &name, &[]).success();
+    let started_at = Instant::now();
+    create(&nodes[1], "two", &name, &[]).success();
+    assert!(started_at.elapsed() < Duration::from_secs(2), "{:?}", started_at.elapsed());
+    assert_eq!(service_digest(&nodes[0], "two"), loaded);
 }
 
 #[test]
 fn an_expired_login_does_not_hide_the_clusters_credentials() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let registry = sandbox.netns.run(Registry::start).expect("the namespace is there");
+    let registry = sandbox.netns.run(Registry::start).expect("the namespace exists");
     let (digest, _) = registry.offer("app", "1", &layers("1"));
     let (nodes, address) = (cluster(&sandbox, 2, 0), registry.address.to_string());
     registry.guard(Auth::Basic("Basic dTpw".into()));
-    nodes[0].rswarm(&["login", "--cluster", "-u", "u", "-p", "p", &address]).done();
+    nodes[0].rswarm(&["login", "--cluster", "-u", "u", "-p", "p", &address]).success();
     registry.guard(Auth::Basic("Basic dTpx".into()));
-    nodes[1].rswarm(&["login", "--cluster", "-u", "u", "-p", "q", &address]).done();
-    nodes[1].rswarm(&["logout", &address]).done();
+    nodes[1].rswarm(&["login", "--cluster", "-u", "u", "-p", "q", &address]).success();
+    nodes[1].rswarm(&["logout", &address]).success();
     let here = format!("node.id=={}", nodes[0].node_id());
     let created =
         nodes[0].rswarm(&["service", "create", "-d", "--constraint", &here, &format!("{address}/app:1")]);
     assert!(created.code == 0 && !created.err.contains("Warning"), "{created}");
-    nodes[0].until("it has pulled the image", |node| has(node, digest.as_str()));
+    nodes[0].until("the node has pulled the image", |node| has_image(node, digest.as_str()));
 }

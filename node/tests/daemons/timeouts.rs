@@ -7,16 +7,16 @@ use crate::sandbox::{Node, Sandbox};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// More than twice the time after which a manager without the setting calls for an election.
-const STILL: Duration = Duration::from_millis(900);
+/// More than twice the default election timeout.
+const LEADER_PAUSE: Duration = Duration::from_millis(900);
 
 fn signal(node: &Node<'_>, signal: Signal) {
     let id = node.child.as_ref().expect("a daemon").id();
-    kill(Pid::from_raw(id.try_into().expect("a process id")), signal).expect("it runs");
+    kill(Pid::from_raw(id.try_into().expect("a process id")), signal).expect("the process is running");
 }
 
 fn term(node: &Node<'_>) -> String {
-    node.rswarm(&["status", "--format", "{{.LeaderID}} {{.Term}}"]).done()
+    node.rswarm(&["status", "--format", "{{.LeaderID}} {{.Term}}"]).success()
 }
 
 #[test]
@@ -27,34 +27,34 @@ fn patient_managers_keep_a_paused_leader_and_replace_a_killed_one() {
         fs::write(node.config(), "patient = true\n").expect("a file");
         node.start();
     }
-    nodes[0].init("127.0.0.1").done();
+    nodes[0].init("127.0.0.1").success();
     let token = nodes[0].token("manager");
     for (node, ip) in nodes[1..].iter().zip(["127.0.0.2", "127.0.0.3"]) {
-        node.join(&token, "127.0.0.1:2377", ip).done();
+        node.join(&token, "127.0.0.1:2377", ip).success();
     }
     let before = term(&nodes[1]);
-    assert!(before.starts_with(&nodes[0].node_id()), "the founder leads: {before}");
+    assert!(before.starts_with(&nodes[0].node_id()), "the bootstrap node leads: {before}");
 
-    let began = Instant::now();
+    let started_at = Instant::now();
     signal(&nodes[0], Signal::SIGSTOP);
-    while began.elapsed() < STILL {
+    while started_at.elapsed() < LEADER_PAUSE {
         // The status command reads only the state of this manager.
-        assert_eq!(term(&nodes[2]), before, "after {:?}", began.elapsed());
+        assert_eq!(term(&nodes[2]), before, "after {:?}", started_at.elapsed());
     }
     signal(&nodes[0], Signal::SIGCONT);
     nodes[1]
         .rswarm(&["service", "create", "--detach", "--name", "first", "--replicas", "0", "rswarm/demo"])
-        .done();
+        .success();
     assert_eq!(term(&nodes[1]), before, "nobody called for an election");
 
     signal(&nodes[0], Signal::SIGKILL);
-    let began = Instant::now();
+    let started_at = Instant::now();
     nodes[1]
         .rswarm(&["service", "create", "--detach", "--name", "second", "--replicas", "0", "rswarm/demo"])
-        .done();
-    let took = began.elapsed();
-    println!("a write that was asked for as the leader was killed took {took:.1?}");
+        .success();
+    let took = started_at.elapsed();
+    println!("a write sent as the leader was killed took {took:.1?}");
     assert!(took > Duration::from_millis(900), "an election began too early: {took:?}");
-    let listed = nodes[2].rswarm(&["service", "ls", "--format", "{{.Name}}"]).done();
+    let listed = nodes[2].rswarm(&["service", "ls", "--format", "{{.Name}}"]).success();
     assert_eq!(listed.lines().collect::<Vec<_>>(), ["first", "second"]);
 }

@@ -1,4 +1,4 @@
-//! Volumes without a name: a real daemon, and containers of an image that declares volumes.
+//! Anonymous volumes: a real daemon, and containers of an image that declares volumes.
 
 use std::fs;
 use std::process::Command;
@@ -28,7 +28,7 @@ pub fn load(sandbox: &Sandbox, node: &Node<'_>) {
     fs::write(&source, PROGRAM).expect("a file");
     let compiler = Command::new("cc").arg("-static").arg("-o").arg(&program).arg(&source).status();
     assert!(compiler.expect("a C compiler").success());
-    let program = fs::read(program).expect("it was made");
+    let program = fs::read(program).expect("the compiled binary");
     let layer = Layer::new().mode("program", &program, 0o755).dir("data").file("data/seed", "seed").end();
     let config = json!({
         "architecture": this_architecture(), "os": "linux",
@@ -43,7 +43,7 @@ pub fn load(sandbox: &Sandbox, node: &Node<'_>) {
     ]);
     let path = sandbox.path("db.tar");
     fs::write(&path, archive).expect("a file");
-    node.rswarm(&["image", "load", "-i", path.to_str().expect("a readable path")]).done();
+    node.rswarm(&["image", "load", "-i", path.to_str().expect("a UTF-8 path")]).success();
 }
 
 #[test]
@@ -53,24 +53,28 @@ fn volumes_of_an_image_are_writable_and_new_for_each_task() {
     load(&sandbox, &node);
     let create = |name: &str, more: &[&str], files: &[&str]| {
         let start = ["service", "create", "-q", "--restart-condition", "none", "--read-only", "--name", name];
-        node.rswarm(&[&start[..], more, &[IMAGE], files].concat()).done();
+        node.rswarm(&[&start[..], more, &[IMAGE], files].concat()).success();
     };
     let listed = |node: &Node<'_>| -> Vec<String> {
-        node.rswarm(&["volume", "ls", "-q"]).done().lines().map(str::to_owned).collect()
+        node.rswarm(&["volume", "ls", "-q"]).success().lines().map(str::to_owned).collect()
     };
     create("db", &[], &["/data/mine", "/srv/new/mine"]);
     let first = listed(&node);
     assert!(first.len() == 2 && first.iter().all(|name| name.len() == 64), "{first:?}");
     let copy = sandbox.path("copy");
-    node.rswarm(&["cp", "db.1:/data/seed", copy.to_str().expect("a readable path")]).done();
-    assert_eq!(fs::read_to_string(copy).expect("it was copied"), "seed", "it has the image's files");
+    node.rswarm(&["cp", "db.1:/data/seed", copy.to_str().expect("a UTF-8 path")]).success();
+    assert_eq!(
+        fs::read_to_string(copy).expect("the copy exists"),
+        "seed",
+        "the volume has the image's files"
+    );
 
-    // The program would end if it found the file of the first task.
-    node.rswarm(&["service", "update", "-q", "--update-monitor", "1s", "--force", "db"]).done();
-    node.rswarm(&["service", "rm", "db"]).done();
+    // The process would exit if it found the file of the first task.
+    node.rswarm(&["service", "update", "-q", "--update-monitor", "1s", "--force", "db"]).success();
+    node.rswarm(&["service", "rm", "db"]).success();
     node.until("the volumes are gone with the tasks", |node| listed(node).is_empty());
 
-    // The image's volumes leave the service's own mounts alone, also above them.
+    // The image's volumes do not override the service's mounts, including mounts of a parent directory.
     let mounts =
         ["--mount", "src=files,dst=/srv", "--mount", "dst=/anonymous", "--mount", "type=tmpfs,dst=/data"];
     create("kept", &mounts, &["/srv/new", "/anonymous/mine", "/data/mine"]);
@@ -78,6 +82,6 @@ fn volumes_of_an_image_are_writable_and_new_for_each_task() {
     node.stop();
     node.start();
     assert_eq!(listed(&node).len(), 2, "a new daemon keeps those of running tasks");
-    node.rswarm(&["service", "rm", "kept"]).done();
+    node.rswarm(&["service", "rm", "kept"]).success();
     node.until("only the named volume is left", |node| listed(node) == ["files"]);
 }

@@ -1,11 +1,11 @@
-//! Compares recorded answers with those of a daemon, ids aside. An empty value says the same as none: clients read both
-//! alike.
+//! Compares recorded responses with a daemon's, ignoring IDs. An empty value equals a missing one, because clients
+//! treat both alike.
 
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
-/// Parts of answers that may differ, by the end of their path, and why.
-const DIFFERENCES: &[(&str, &str)] = &[
+/// Response fields that may differ, by path suffix, and why.
+const ALLOWED_DIFFERENCES: &[(&str, &str)] = &[
     ("Index", "it counts the changes of the whole cluster"),
     ("Created", "another time"),
     ("CreatedAt", "another time"),
@@ -14,8 +14,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("CompletedAt", "another time"),
     ("LastExecution", "another time"),
     ("PreviousSpec", "an update without a change is none, and leaves no earlier spec"),
-    ("UpdateStatus", "updates go on while the test asks, and the recordings lack those that have ended"),
-    ("ServiceStatus", "tasks start while the test asks"),
+    ("UpdateStatus", "updates progress during the test, and the recordings lack those that have ended"),
+    ("ServiceStatus", "tasks start during the test"),
     ("info", "it describes the machine and the parts of Docker's engine"),
     ("version", "it describes the machine and the parts of Docker's engine"),
     ("system", "it counts the containers of earlier commands"),
@@ -48,66 +48,66 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("images.Size", "another image"),
     ("images.VirtualSize", "from 1.44 on there is none"),
     ("containers.Status", "another time"),
-    ("containers.State", "containers start while the test asks"),
+    ("containers.State", "containers start during the test"),
     ("containers.Ports", "there is no IPv6 address"),
     ("containers.Mounts", "the source of a volume is its name"),
     ("containers.NetworkSettings", "other addresses, and no bridge"),
     ("tasks.Spec", "the recordings contain tasks of earlier specs; those of services are compared"),
-    ("tasks.Status", "tasks go on while the test asks"),
-    ("tasks.DesiredState", "tasks go on while the test asks"),
+    ("tasks.Status", "tasks progress during the test"),
+    ("tasks.DesiredState", "tasks progress during the test"),
     ("tasks.NetworksAttachments", "other networks"),
 ];
 
-/// The ids of this cluster's objects, by the recorded ones.
+/// Maps recorded IDs to the IDs in this cluster.
 #[derive(Default)]
 pub struct Ids(BTreeMap<String, String>);
 
 impl Ids {
-    pub fn learn(&mut self, recorded: &Json, own: &Json) {
-        if let (Some(recorded), Some(own)) = (recorded.as_str(), own.as_str()) {
-            self.0.insert(recorded.to_owned(), own.to_owned());
+    pub fn learn(&mut self, recorded: &Json, actual: &Json) {
+        if let (Some(recorded), Some(actual)) = (recorded.as_str(), actual.as_str()) {
+            self.0.insert(recorded.to_owned(), actual.to_owned());
         }
     }
 
     /// A recorded text with the ids of this cluster.
-    pub fn translated(&self, text: &str) -> String {
-        self.0.iter().fold(text.to_owned(), |text, (recorded, own)| text.replace(recorded, own))
+    pub fn translate(&self, text: &str) -> String {
+        self.0.iter().fold(text.to_owned(), |text, (recorded, actual)| text.replace(recorded, actual))
     }
 
-    /// As [`Self::translated`], for a word of a command or a part of an address, which may be the beginning of an id.
-    /// Nothing for an object that the test has not seen.
-    pub fn word(&self, text: &str) -> Option<String> {
-        let mut whole = self.translated(text);
+    /// As [`Self::translate`], for a command argument or URL, which may contain an ID prefix. Returns `None` for an
+    /// object that the test has not seen.
+    pub fn translate_arg(&self, text: &str) -> Option<String> {
+        let mut whole = self.translate(text);
         let plain = text.replace("%22", " ");
         for id in plain.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|part| is_id(part)) {
-            let (recorded, own) = self.0.iter().find(|(recorded, _)| recorded.contains(id))?;
+            let (recorded, actual) = self.0.iter().find(|(recorded, _)| recorded.contains(id))?;
             if recorded.as_str() != id {
-                whole = whole.replace(id, own);
+                whole = whole.replace(id, actual);
             }
         }
         Some(whole)
     }
 
     pub fn json(&self, json: &Json) -> Json {
-        serde_json::from_str(&self.translated(&json.to_string())).expect("ids have no quotes")
+        serde_json::from_str(&self.translate(&json.to_string())).expect("ids have no quotes")
     }
 
-    /// Adds all differences between two answers to `found`, and learns the ids in them.
-    pub fn compare(&mut self, path: &str, recorded: &Json, own: &Json, found: &mut Vec<String>) {
+    /// Adds all differences between two responses to `found`, and learns the IDs in them.
+    pub fn compare(&mut self, path: &str, recorded: &Json, actual: &Json, found: &mut Vec<String>) {
         if is_empty(recorded) || may_differ(path) {
             return;
         }
-        match (recorded, own) {
+        match (recorded, actual) {
             (Json::String(id), Json::String(_)) if is_id(id.trim_start_matches("sha256:")) => {
-                self.learn(recorded, own);
+                self.learn(recorded, actual);
             }
             (Json::Object(fields), Json::Object(_)) => {
                 for (key, value) in fields {
-                    self.compare(&format!("{path}.{key}"), value, &own[key.as_str()], found);
+                    self.compare(&format!("{path}.{key}"), value, &actual[key.as_str()], found);
                 }
             }
             (Json::Array(all), Json::Array(others)) => {
-                let is_answer = !path.contains('.');
+                let is_top_level = !path.contains('.');
                 for (at, one) in all.iter().enumerate() {
                     let name = self.name(one);
                     let same = match &name {
@@ -117,28 +117,28 @@ impl Ids {
                     match same {
                         Some(other) => self.compare(path, one, other, found),
                         // The recorded engine had objects of earlier commands.
-                        None if is_answer => {}
+                        None if is_top_level => {}
                         None => found.push(format!("{path}: {one} is missing")),
                     }
                 }
             }
-            (Json::String(text), Json::String(other)) if self.translated(text) == *other => {}
+            (Json::String(text), Json::String(other)) if self.translate(text) == *other => {}
             // The cluster resolves a name that the client has not resolved.
             (Json::String(text), Json::String(other))
                 if other.split_once("@sha256:").is_some_and(|(name, _)| name == text) => {}
-            _ if recorded == own => {}
-            _ => found.push(format!("{path}: {recorded} was recorded, and the answer has {own}")),
+            _ if recorded == actual => {}
+            _ => found.push(format!("{path}: {recorded} was recorded, but the response has {actual}")),
         }
     }
 
-    /// The text by which an object of a list is found again.
+    /// The key that identifies an object in a list.
     fn name(&self, object: &Json) -> Option<String> {
-        let text = |key: &str| object[key].as_str().map(|text| self.translated(text));
+        let text = |key: &str| object[key].as_str().map(|text| self.translate(text));
         if object["DesiredState"].is_string() {
             return Some(format!("{} {}", text("ServiceID")?, object["Slot"]));
         }
         if let Some(task) = object["Labels"]["com.docker.swarm.task.name"].as_str() {
-            return Some(self.translated(task.rsplit_once('.')?.0));
+            return Some(self.translate(task.rsplit_once('.')?.0));
         }
         if let Some(name) = object["Spec"]["Name"].as_str() {
             return Some(name.to_owned());
@@ -162,12 +162,12 @@ fn is_empty(value: &Json) -> bool {
 }
 
 fn may_differ(path: &str) -> bool {
-    let is_end =
-        |end: &str| path.strip_suffix(end).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
-    DIFFERENCES.iter().any(|(end, _)| is_end(end))
+    let has_suffix =
+        |suffix: &str| path.strip_suffix(suffix).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
+    ALLOWED_DIFFERENCES.iter().any(|(suffix, _)| has_suffix(suffix))
 }
 
-/// Whether a text is an id of Docker: of an object of the cluster, or of a container, whole or short.
+/// Whether a text is a Docker ID: a Swarm object's, or a container's in full or short form.
 fn is_id(text: &str) -> bool {
     let hexadecimal = text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     let has_digit = text.bytes().any(|byte| byte.is_ascii_digit());

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 use tar::{Builder, EntryType, Header};
 
-/// The program, if it is installed.
+/// The busybox binary, if it is installed.
 pub fn busybox() -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path).map(|folder| folder.join("busybox")).find(|path| path.is_file())

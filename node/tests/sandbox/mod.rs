@@ -1,6 +1,6 @@
 //! A network for one test, with only a loopback device, and real daemons in it. The test decides which of them
 //! form a cluster.
-#![allow(dead_code, reason = "each test program uses a part of it")]
+#![allow(dead_code, reason = "each test binary uses a part of it")]
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -27,16 +27,16 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
-    /// Makes a room; `None` without root, with a message.
+    /// Creates a sandbox, or reports a skip and returns `None` without root.
     pub fn open() -> Option<Self> {
-        static ROOMS: AtomicU32 = AtomicU32::new(0);
+        static NEXT_ID: AtomicU32 = AtomicU32::new(0);
         if !rustix::process::geteuid().is_root() {
-            rswarm_testing::skip!("a network of one's own needs root");
+            rswarm_testing::skip!("creating a network namespace needs root");
             return None;
         }
         let directory = tempfile::Builder::new().prefix("refusals").tempdir().expect("a directory");
         let netns = Netns::create(&directory.path().join("netns")).expect("a network namespace");
-        let cgroup = format!("refusals-{}-{}", std::process::id(), ROOMS.fetch_add(1, Ordering::Relaxed));
+        let cgroup = format!("refusals-{}-{}", std::process::id(), NEXT_ID.fetch_add(1, Ordering::Relaxed));
         let sandbox = Self { directory, netns, cgroup };
         sandbox.inside(async |netns| {
             Links::open(netns).expect("the links").set_up("lo").await.expect("loopback comes up");
@@ -48,16 +48,16 @@ impl Sandbox {
         self.directory.path().join(name)
     }
 
-    /// Runs `act` in the room's network.
-    pub fn inside<T: Send>(&self, act: impl AsyncFnOnce(&Netns) -> T + Send) -> T {
+    /// Runs `action` in the sandbox's network.
+    pub fn inside<T: Send>(&self, action: impl AsyncFnOnce(&Netns) -> T + Send) -> T {
         let run = || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.expect("a runtime").block_on(act(&self.netns))
+            runtime.expect("a runtime").block_on(action(&self.netns))
         };
-        self.netns.run(run).expect("the namespace is there")
+        self.netns.run(run).expect("the namespace exists")
     }
 
-    /// Starts a daemon and waits until it answers.
+    /// Starts a daemon and waits until it responds.
     pub fn daemon(&self, name: &str) -> Node<'_> {
         let mut node =
             Node { sandbox: self, name: name.to_owned(), state: self.path(name).join("state"), child: None };
@@ -65,10 +65,10 @@ impl Sandbox {
         node
     }
 
-    /// Starts a daemon, which makes a cluster of its own.
+    /// Starts a daemon and initializes a single-node cluster.
     pub fn manager(&self, name: &str) -> Node<'_> {
         let node = self.daemon(name);
-        node.init("127.0.0.1").done();
+        node.init("127.0.0.1").success();
         node
     }
 
@@ -78,7 +78,7 @@ impl Sandbox {
         Node { sandbox: self, name: name.to_owned(), state: self.path(name).join("state"), child: None }
     }
 
-    /// The answer to a request such as `GET /` at a port of the room's loopback device; empty without an answer.
+    /// Sends a request such as `GET /` to a loopback port in the sandbox, and returns the response; empty on failure.
     pub fn exchange(&self, port: u16, request: &str, host: &str) -> String {
         let exchange = || -> io::Result<String> {
             let mut stream = TcpStream::connect(("127.0.0.1", port))?;
@@ -91,21 +91,21 @@ impl Sandbox {
             stream.read_to_string(&mut text)?;
             Ok(text)
         };
-        self.netns.run(exchange).expect("the namespace is there").unwrap_or_default()
+        self.netns.run(exchange).expect("the namespace exists").unwrap_or_default()
     }
 
-    /// The processes that have a path of this room on their command line.
+    /// The processes that have a path of this sandbox on their command line.
     pub fn processes(&self) -> Vec<i32> {
-        let ours = self.directory.path().to_str().expect("a readable path");
+        let ours = self.directory.path().to_str().expect("a UTF-8 path");
         let mut found = Vec::new();
         for entry in fs::read_dir("/proc").expect("processes").flatten() {
             let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-            let message = fs::read(entry.path().join("cmdline")).unwrap_or_default();
-            if String::from_utf8_lossy(&message).contains(ours) {
+            let cmdline = fs::read(entry.path().join("cmdline")).unwrap_or_default();
+            if String::from_utf8_lossy(&cmdline).contains(ours) {
                 found.push(pid);
             }
         }
-        found.extend(self.groups().iter().flat_map(|group| {
+        found.extend(self.cgroups().iter().flat_map(|group| {
             let text = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
             text.lines().filter_map(|line| line.parse().ok()).collect::<Vec<i32>>()
         }));
@@ -113,11 +113,11 @@ impl Sandbox {
     }
 
     /// The sandbox's cgroups in all hierarchies, innermost first.
-    pub fn groups(&self) -> Vec<PathBuf> {
-        fn below(path: PathBuf, found: &mut Vec<PathBuf>) {
+    pub fn cgroups(&self) -> Vec<PathBuf> {
+        fn collect_cgroups(path: PathBuf, found: &mut Vec<PathBuf>) {
             for entry in fs::read_dir(&path).into_iter().flatten().flatten() {
                 if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                    below(entry.path(), found);
+                    collect_cgroups(entry.path(), found);
                 }
             }
             found.push(path);
@@ -128,7 +128,7 @@ impl Sandbox {
         for hierarchy in hierarchies.chain([root.to_owned()]) {
             let group = hierarchy.join(&self.cgroup);
             if group.is_dir() {
-                below(group, &mut found);
+                collect_cgroups(group, &mut found);
             }
         }
         found
@@ -142,10 +142,10 @@ impl Drop for Sandbox {
             for pid in self.processes() {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
-            for group in self.groups() {
+            for group in self.cgroups() {
                 let _ = fs::remove_dir(group);
             }
-            if (self.processes().is_empty() && self.groups().is_empty()) || Instant::now() > deadline {
+            if (self.processes().is_empty() && self.cgroups().is_empty()) || Instant::now() > deadline {
                 break;
             }
             std::thread::sleep(Duration::from_millis(20));
@@ -159,9 +159,9 @@ impl Drop for Sandbox {
     }
 }
 
-/// A machine of the room, with or without a running daemon.
-pub struct Node<'room> {
-    pub sandbox: &'room Sandbox,
+/// A machine of the sandbox, with or without a running daemon.
+pub struct Node<'sandbox> {
+    pub sandbox: &'sandbox Sandbox,
     pub name: String,
     pub state: PathBuf,
     pub child: Option<Child>,
@@ -211,12 +211,10 @@ impl Node<'_> {
         let child =
             self.sandbox.netns.run(|| command.spawn()).expect("the namespace").expect("the binary runs");
         self.child = Some(child);
-        self.until("its daemon answers", |node| {
-            node.rswarm(&["version"]).code == 0 && node.socket_is_there()
-        });
+        self.until("its daemon responds", |node| node.rswarm(&["version"]).code == 0 && node.socket_exists());
     }
 
-    pub fn socket_is_there(&self) -> bool {
+    pub fn socket_exists(&self) -> bool {
         fs::metadata(self.socket()).is_ok_and(|metadata| metadata.file_type().is_socket())
     }
 
@@ -224,21 +222,21 @@ impl Node<'_> {
     pub fn stop(&mut self) {
         let Some(mut child) = self.child.take() else { return };
         let pid = Pid::from_raw(child.id().try_into().expect("a process id"));
-        kill(pid, Signal::SIGTERM).expect("it runs");
-        assert!(child.wait().expect("it is ours").success(), "{}", self.log());
+        kill(pid, Signal::SIGTERM).expect("the process is running");
+        assert!(child.wait().expect("the child process exists").success(), "{}", self.log());
     }
 
     /// Runs the command against this node.
-    pub fn rswarm(&self, words: &[&str]) -> Ran {
-        self.rswarm_with(words, &[])
+    pub fn rswarm(&self, args: &[&str]) -> CommandOutput {
+        self.rswarm_with(args, &[])
     }
 
     /// Runs the command against this node, with further environment variables.
-    pub fn rswarm_with(&self, words: &[&str], variables: &[(&str, &str)]) -> Ran {
+    pub fn rswarm_with(&self, args: &[&str], variables: &[(&str, &str)]) -> CommandOutput {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rswarm"));
         command
             .envs(variables.iter().copied())
-            .args(words)
+            .args(args)
             .env("RSWARM_SOCKET", self.socket())
             .stdin(Stdio::null());
         for name in ["RSWARM_STATE_DIR", "RSWARM_RUN_DIR", "RSWARM_TOKEN", "RUST_LOG"] {
@@ -246,22 +244,23 @@ impl Node<'_> {
         }
         let output =
             self.sandbox.netns.run(|| command.output()).expect("the namespace").expect("the binary runs");
-        Ran {
-            message: words.iter().map(|&word| word.to_owned()).collect(),
+        CommandOutput {
+            argv: args.iter().map(|&arg| arg.to_owned()).collect(),
             code: output.status.code().unwrap_or(-1),
             out: String::from_utf8_lossy(&output.stdout).into_owned(),
             err: String::from_utf8_lossy(&output.stderr).into_owned(),
         }
     }
 
-    /// The answer to a call of the node's daemon.
-    pub fn ask<T: Send>(&self, act: impl AsyncFnOnce(rswarm_client::Client) -> T + Send) -> T {
+    /// Runs `action` with a gRPC client of the node's daemon.
+    pub fn call<T: Send>(&self, action: impl AsyncFnOnce(rswarm_client::Client) -> T + Send) -> T {
         let socket = self.socket();
-        self.sandbox
-            .inside(async |_| act(rswarm_client::connect(&socket, None).await.expect("it answers")).await)
+        self.sandbox.inside(async |_| {
+            action(rswarm_client::connect(&socket, None).await.expect("the daemon responds")).await
+        })
     }
 
-    /// Starts the page about this node's cluster.
+    /// Starts the web UI for this node's cluster.
     pub fn ui(&self) -> Ui {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rswarm"));
         command.args(["ui", "--no-open", "--socket"]).arg(self.socket());
@@ -269,46 +268,51 @@ impl Node<'_> {
         let process =
             self.sandbox.netns.run(|| command.spawn()).expect("the namespace").expect("the binary runs");
         let mut ui = Ui { process, address: String::new() };
-        let output = ui.process.stdout.as_mut().expect("it has an output");
+        let output = ui.process.stdout.as_mut().expect("stdout is piped");
         BufReader::new(output).read_line(&mut ui.address).expect("an address");
         ui.address.truncate(ui.address.trim_end().len());
         ui
     }
 
     pub fn state(&self) -> String {
-        self.rswarm(&["status", "--format", "{{.State}}"]).done().trim().to_owned()
+        self.rswarm(&["status", "--format", "{{.State}}"]).success().trim().to_owned()
     }
 
     /// Asserts that nothing is left of an attempt to join or create a cluster.
-    pub fn is_untouched(&self, after: &str) {
+    pub fn assert_untouched(&self, after: &str) {
         assert_eq!(self.state(), "inactive", "after {after}");
         for name in ["identity.json", "identity.tmp", "raft.seat", "raft.tmp"] {
             assert!(!self.state.join(name).exists(), "{name} is left after {after}");
         }
     }
 
-    pub fn init(&self, ip: &str) -> Ran {
+    pub fn init(&self, ip: &str) -> CommandOutput {
         let addr = format!("{ip}:2377");
         self.rswarm(&["init", "--advertise-addr", &addr, "--listen-addr", &addr])
     }
 
     pub fn token(&self, role: &str) -> String {
-        self.rswarm(&["join-token", "-q", role]).done().trim().to_owned()
+        self.rswarm(&["join-token", "-q", role]).success().trim().to_owned()
     }
 
-    pub fn join(&self, token: &str, manager: &str, ip: &str) -> Ran {
+    pub fn join(&self, token: &str, manager: &str, ip: &str) -> CommandOutput {
         self.rswarm(&["join", "--token", token, "--listen-addr", &format!("{ip}:2377"), manager])
     }
 
     pub fn node_id(&self) -> String {
-        self.rswarm(&["status", "--format", "{{.NodeID}}"]).done().trim().to_owned()
+        self.rswarm(&["status", "--format", "{{.NodeID}}"]).success().trim().to_owned()
     }
 
     #[track_caller]
-    pub fn until(&self, what: &str, met: impl Fn(&Self) -> bool) {
+    pub fn until(&self, what: &str, condition: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + TIMEOUT;
-        while !met(self) {
-            assert!(Instant::now() < deadline, "{}: not so in time: {what}\n{}", self.name, self.log());
+        while !condition(self) {
+            assert!(
+                Instant::now() < deadline,
+                "{}: timed out waiting until {what}\n{}",
+                self.name,
+                self.log()
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -331,7 +335,7 @@ impl Drop for Node<'_> {
 /// A running `rswarm ui`.
 pub struct Ui {
     process: Child,
-    /// The address that it prints, with the word that works once.
+    /// The URL that it prints, with the one-time login token.
     pub address: String,
 }
 
@@ -341,14 +345,14 @@ impl Drop for Ui {
     }
 }
 
-/// A cluster in a room: first the managers, then the workers.
+/// A cluster in a sandbox: first the managers, then the workers.
 pub fn cluster(sandbox: &Sandbox, managers: usize, workers: usize) -> Vec<Node<'_>> {
     let nodes: Vec<Node<'_>> =
         (1..=managers + workers).map(|number| sandbox.daemon(&format!("n{number}"))).collect();
-    nodes[0].init("127.0.0.1").done();
+    nodes[0].init("127.0.0.1").success();
     for (at, node) in nodes.iter().enumerate().skip(1) {
         let role = if at < managers { "manager" } else { "worker" };
-        node.join(&nodes[0].token(role), "127.0.0.1:2377", &format!("127.0.0.{}", at + 1)).done();
+        node.join(&nodes[0].token(role), "127.0.0.1:2377", &format!("127.0.0.{}", at + 1)).success();
     }
     let count = nodes.len();
     nodes[0].until("all are ready", |node| {
@@ -359,17 +363,17 @@ pub fn cluster(sandbox: &Sandbox, managers: usize, workers: usize) -> Vec<Node<'
 }
 
 /// The output and the exit code of a command.
-pub struct Ran {
-    pub message: Vec<String>,
+pub struct CommandOutput {
+    pub argv: Vec<String>,
     pub code: i32,
     pub out: String,
     pub err: String,
 }
 
-impl Ran {
+impl CommandOutput {
     /// The standard output of a command, which must have succeeded.
     #[track_caller]
-    pub fn done(self) -> String {
+    pub fn success(self) -> String {
         assert_eq!(self.code, 0, "{self}");
         self.out
     }
@@ -377,25 +381,18 @@ impl Ran {
     /// Asserts that the command failed with this exit code, and with a message that contains all of these
     /// texts.
     #[track_caller]
-    pub fn rejected(&self, code: i32, output: &[&str]) {
+    pub fn rejected(&self, code: i32, expected: &[&str]) {
         assert_eq!(self.code, code, "{self}");
-        for part in output {
-            assert!(self.err.contains(part), "`{part}` is not said by {self}");
+        for part in expected {
+            assert!(self.err.contains(part), "`{part}` is missing from {self}");
         }
         let errors = self.err.lines().filter(|line| line.to_lowercase().starts_with("error")).count();
-        assert_eq!(errors, 1, "one error by {self}");
+        assert_eq!(errors, 1, "expected one error from {self}");
     }
 }
 
-impl std::fmt::Display for Ran {
+impl std::fmt::Display for CommandOutput {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "rswarm {}: exit {}\n{}--- stderr\n{}",
-            self.message.join(" "),
-            self.code,
-            self.out,
-            self.err
-        )
+        write!(f, "rswarm {}: exit {}\n{}--- stderr\n{}", self.argv.join(" "), self.code, self.out, self.err)
     }
 }

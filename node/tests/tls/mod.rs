@@ -13,7 +13,7 @@ pub struct Response {
     /// Its first line.
     pub status: String,
     /// The rest.
-    #[allow(dead_code, reason = "not every test program reads it")]
+    #[allow(dead_code, reason = "not every test binary reads it")]
     pub rest: String,
     /// The server's certificate.
     pub certificate: Vec<u8>,
@@ -45,5 +45,5 @@ pub fn request(sandbox: &Sandbox, root_pem: &str, (host, port): (&str, u16), pat
         let certificate = connection.peer_certificates().map(|chain| chain[0].to_vec()).unwrap_or_default();
         Ok(Response { status: status.trim_end().to_owned(), rest, certificate })
     };
-    sandbox.netns.run(send).expect("the namespace is there").ok()
+    sandbox.netns.run(send).expect("the namespace exists").ok()
 }

@@ -20,7 +20,7 @@ fn traefik() -> Option<String> {
     Some(path)
 }
 
-/// The status of an answer from Traefik's port; zero if there is none.
+/// The status of a response from Traefik's port; zero if there is none.
 fn status(sandbox: &Sandbox) -> u16 {
     let response = sandbox.exchange(8000, "GET /", "shop");
     response.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or_default()
@@ -28,7 +28,7 @@ fn status(sandbox: &Sandbox) -> u16 {
 
 #[test]
 fn traefik_follows_an_update_without_a_failed_request() {
-    let Some((sandbox, program)) = Sandbox::open().zip(traefik()) else { return };
+    let Some((sandbox, binary)) = Sandbox::open().zip(traefik()) else { return };
     let nodes = cluster(&sandbox, 1, 0);
     let labels = [
         "traefik.enable=true",
@@ -40,14 +40,14 @@ fn traefik_follows_an_update_without_a_failed_request() {
     let labels = labels.iter().flat_map(|label| ["--label", label]);
     let create: Vec<&str> =
         ["service", "create", "--name", "shop", "--replicas", "2"].into_iter().chain(labels).collect();
-    nodes[0].rswarm(&[&create[..], &["rswarm/demo"]].concat()).done();
+    nodes[0].rswarm(&[&create[..], &["rswarm/demo"]].concat()).success();
 
-    // The program needs the C library of this machine.
+    // The binary needs the C library of this machine.
     let mount = |path: &str| format!("type=bind,readonly,src={path},dst={path}");
-    let mounts = ["/lib64", "/lib", "/usr/lib", &program, "/var/run/docker.sock"].map(mount);
+    let mounts = ["/lib64", "/lib", "/usr/lib", &binary, "/var/run/docker.sock"].map(mount);
     let mounts = mounts.iter().flat_map(|mount| ["--mount", mount]);
     let create =
-        ["service", "create", "--name", "traefik", "--publish", "8000:8000", "--entrypoint", &program];
+        ["service", "create", "--name", "traefik", "--publish", "8000:8000", "--entrypoint", &binary];
     let create: Vec<&str> = create.into_iter().chain(mounts).collect();
     let options = [
         "rswarm/demo",
@@ -56,22 +56,24 @@ fn traefik_follows_an_update_without_a_failed_request() {
         "--providers.swarm.exposedbydefault=false",
         "--providers.swarm.refreshseconds=1",
     ];
-    nodes[0].rswarm(&[&create[..], &options].concat()).done();
+    nodes[0].rswarm(&[&create[..], &options].concat()).success();
     nodes[0].until("Traefik knows the service", |_| status(&sandbox) == 200);
 
     let is_updated = AtomicBool::new(false);
     let failed = std::thread::scope(|scope| {
-        let requested = scope.spawn(|| {
+        let client = scope.spawn(|| {
             let mut failed = Vec::new();
             while !is_updated.load(Ordering::Relaxed) {
                 failed.extend(Some(status(&sandbox)).filter(|status| *status != 200));
             }
             failed
         });
-        nodes[0].rswarm(&["service", "update", "--update-monitor", "1s", "--env-add", "A=1", "shop"]).done();
+        nodes[0]
+            .rswarm(&["service", "update", "--update-monitor", "1s", "--env-add", "A=1", "shop"])
+            .success();
         is_updated.store(true, Ordering::Relaxed);
-        requested.join().expect("it only asks")
+        client.join().expect("the thread does not panic")
     });
     assert_eq!(failed, Vec::<u16>::new());
-    nodes[0].rswarm(&["service", "rm", "traefik", "shop"]).done();
+    nodes[0].rswarm(&["service", "rm", "traefik", "shop"]).success();
 }

@@ -28,14 +28,14 @@ use tokio::task::JoinSet;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// Traefik's ports without and with TLS, and the gateway's.
-const TRAEFIK: [u16; 2] = [18_080, 18_443];
-const GATEWAY: [u16; 2] = [19_080, 19_443];
+const TRAEFIK_PORTS: [u16; 2] = [18_080, 18_443];
+const GATEWAY_PORTS: [u16; 2] = [19_080, 19_443];
 /// The port of the stand-in for Docker, which is also Traefik's HTTP proxy for forward auth servers.
-const DOCKER: u16 = 12_375;
+const DOCKER_PORT: u16 = 12_375;
 /// The host of a router that shows that Traefik has read the labels.
-const READY: &str = "ready.invalid";
+const READY_HOST: &str = "ready.invalid";
 /// The headers of a response that are compared.
-const COMPARED: [&str; 7] = [
+const COMPARED_HEADERS: [&str; 7] = [
     "x-backend",
     "location",
     "x-added",
@@ -104,7 +104,7 @@ pub fn routes(apps: &[App], entry_points: &BTreeMap<String, u16>) -> Vec<Vec<Rou
         source,
         exposed_port: app.port,
     });
-    compile_routes(&candidates.collect::<Vec<_>>()).into_iter().map(|reading| reading.routes).collect()
+    compile_routes(&candidates.collect::<Vec<_>>()).into_iter().map(|compiled| compiled.routes).collect()
 }
 
 impl Proxies {
@@ -116,20 +116,22 @@ impl Proxies {
         hosts: &BTreeSet<String>,
         file: &Value,
     ) -> Self {
-        let made = rcgen::generate_simple_self_signed(Vec::from_iter(
-            hosts.iter().cloned().chain([READY.to_owned()]),
+        let generated = rcgen::generate_simple_self_signed(Vec::from_iter(
+            hosts.iter().cloned().chain([READY_HOST.to_owned()]),
         ));
-        let made = made.expect("a certificate");
-        let pem = format!("{}{}", made.cert.pem(), made.signing_key.serialize_pem());
-        let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).expect("a key");
+        let generated = generated.expect("a certificate");
+        let pem = format!("{}{}", generated.cert.pem(), generated.signing_key.serialize_pem());
+        let key = PrivateKeyDer::try_from(generated.signing_key.serialize_der()).expect("a key");
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let server = rustls::ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions();
-        let server =
-            server.expect("TLS").with_no_client_auth().with_single_cert(vec![made.cert.der().clone()], key);
+        let server = server
+            .expect("TLS")
+            .with_no_client_auth()
+            .with_single_cert(vec![generated.cert.der().clone()], key);
         let acceptor = TlsAcceptor::from(Arc::new(server.expect("a key pair")));
         let mut roots = rustls::RootCertStore::empty();
-        roots.add(made.cert.der().clone()).expect("a certificate");
+        roots.add(generated.cert.der().clone()).expect("a certificate");
         let client =
             rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let client = TlsConnector::from(Arc::new(
@@ -137,7 +139,7 @@ impl Proxies {
         ));
 
         let ready = [
-            ("traefik.http.routers.ready.rule", format!("Host(`{READY}`)")),
+            ("traefik.http.routers.ready.rule", format!("Host(`{READY_HOST}`)")),
             ("traefik.http.routers.ready.priority", "999999999".into()),
         ];
         let ready = App {
@@ -169,25 +171,25 @@ impl Proxies {
         let certificates = vec![Certificate { name: "all".into(), pem: pem.clone() }];
         let gateway = Gateway::new(Connector::Direct, ClientTimeouts::default());
         gateway.apply(&Table { services: services.collect(), certificates, ..Table::default() });
-        for (port, is_tls) in GATEWAY.into_iter().zip([false, true]) {
+        for (port, is_tls) in GATEWAY_PORTS.into_iter().zip([false, true]) {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.expect("a free port");
             let served = gateway.clone().serve(listener, is_tls, Default::default());
             tasks.spawn(async move { served.await.expect("the gateway listens") });
         }
         tasks.spawn(docker(
-            TcpListener::bind((Ipv4Addr::LOCALHOST, DOCKER)).await.expect("a free port"),
+            TcpListener::bind((Ipv4Addr::LOCALHOST, DOCKER_PORT)).await.expect("a free port"),
             Arc::new(apps),
         ));
         let proxies = Self { traefik: traefik(folder, entry_points, &pem, file), tasks, client };
         let probe = Probe {
             is_tls: true,
             method: "GET",
-            host: READY.into(),
+            host: READY_HOST.into(),
             target: "/".into(),
             headers: Vec::new(),
         };
         let is_ready = async {
-            while !proxies.send(TRAEFIK, &probe).await.is_served() {
+            while !proxies.send(TRAEFIK_PORTS, &probe).await.is_served() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
@@ -197,12 +199,12 @@ impl Proxies {
 
     /// The outcomes with Traefik and with the gateway.
     pub async fn compare(&self, probe: &Probe) -> (Outcome, Outcome) {
-        (self.send(TRAEFIK, probe).await, self.send(GATEWAY, probe).await)
+        (self.send(TRAEFIK_PORTS, probe).await, self.send(GATEWAY_PORTS, probe).await)
     }
 
     /// Frees all ports.
     pub async fn stop(mut self) {
-        self.traefik.kill().await.expect("it runs");
+        self.traefik.kill().await.expect("the process is running");
         self.tasks.shutdown().await;
     }
 
@@ -234,7 +236,7 @@ async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str
     let headers =
         response.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.split_once(": "));
     let headers = headers.map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned()));
-    Outcome(status, headers.filter(|(name, _)| COMPARED.contains(&name.as_str())).collect())
+    Outcome(status, headers.filter(|(name, _)| COMPARED_HEADERS.contains(&name.as_str())).collect())
 }
 
 fn address(app: usize) -> Ipv4Addr {
@@ -259,21 +261,21 @@ fn traefik(
     std::fs::write(&file, dynamic.to_string()).expect("a file");
     let mut command = tokio::process::Command::new("traefik");
     command.arg(format!("--providers.file.filename={}", file.display()));
-    command.arg(format!("--providers.docker.endpoint=tcp://127.0.0.1:{DOCKER}"));
+    command.arg(format!("--providers.docker.endpoint=tcp://127.0.0.1:{DOCKER_PORT}"));
     command
         .args(["--providers.providersthrottleduration=10ms", "--serverstransport.insecureskipverify=true"]);
     command.args(["--global.checknewversion=false", "--global.sendanonymoususage=false"]);
-    let mut free = BTreeMap::from([(80, TRAEFIK[0]), (443, TRAEFIK[1])]);
+    let mut free = BTreeMap::from([(80, TRAEFIK_PORTS[0]), (443, TRAEFIK_PORTS[1])]);
     for ((name, port), other) in entry_points.iter().zip(18_500..) {
         command.arg(format!("--entrypoints.{name}.address=127.0.0.1:{}", free.remove(port).unwrap_or(other)));
         command.args((*port == 443).then(|| format!("--entrypoints.{name}.http.tls=true")));
     }
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
-    command.env("HTTP_PROXY", format!("http://127.0.0.1:{DOCKER}"));
+    command.env("HTTP_PROXY", format!("http://127.0.0.1:{DOCKER_PORT}"));
     command.stdout(Stdio::null()).kill_on_drop(true).spawn().expect("traefik is installed")
 }
 
-/// Tells each request who got it and what it looked like, with or without TLS.
+/// A backend, with or without TLS, whose responses identify it and echo the request.
 async fn backend(listener: TcpListener, name: String, acceptor: TlsAcceptor) {
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {

@@ -4,28 +4,28 @@ use crate::power::{self, rswarm};
 use std::error::Error;
 use std::fs;
 
-/// The name of this program's command inside the machine.
-pub const INSIDE: &str = "fill-a-layer";
+/// The subcommand of this test binary that runs in the guest.
+pub const GUEST_COMMAND: &str = "fill-a-layer";
 const LIMIT: usize = 16 << 20;
 
 pub fn on_xfs() -> Result<(), String> {
-    let place = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let disk = place.path().join("disk");
-    if !rswarm_chaos::vm::disk::format_xfs(&disk, 2 << 30).map_err(super::message)? {
+    let scratch = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let disk = scratch.path().join("disk");
+    if !rswarm_chaos::vm::disk::format_xfs(&disk, 2 << 30).map_err(super::format_error)? {
         rswarm_testing::skip_optional!("mkfs.xfs is not installed (Debian's package is xfsprogs)");
         return Ok(());
     }
-    let mut machine = super::machine(&["/bin/story", INSIDE])?;
-    machine.programs.push((super::this()?, "story".into()));
+    let mut machine = super::machine(&["/bin/story", GUEST_COMMAND])?;
+    machine.programs.push((super::test_binary()?, "story".into()));
     machine.modules.push("xfs".into());
     machine.disk = Some(disk);
-    let ran = machine.run(super::TIMEOUT, |line| println!("  {line}")).map_err(super::message)?;
-    if ran.code == 0 { Ok(()) } else { Err(format!("the story ended with {}", ran.code)) }
+    let result = machine.run(super::TIMEOUT, |line| println!("  {line}")).map_err(super::format_error)?;
+    if result.code == 0 { Ok(()) } else { Err(format!("the guest exited with {}", result.code)) }
 }
 
 /// The command that runs inside the machine: it copies a file into a container that fits within its limit, and one that does not.
-pub fn inside() -> Result<(), Box<dyn Error>> {
-    power::begin()?;
+pub fn guest_main() -> Result<(), Box<dyn Error>> {
+    power::init_cluster()?;
     let limit = format!("size={LIMIT}");
     let deadline_flags = ["--update-progress-deadline", "200s", "rswarm/demo"];
     rswarm(

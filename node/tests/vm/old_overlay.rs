@@ -8,21 +8,21 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The name of this program's command inside the machine.
-pub const INSIDE: &str = "fill-a-volume";
+/// The subcommand of this test binary that runs in the guest.
+pub const GUEST_COMMAND: &str = "fill-a-volume";
 /// More layers than the kernel accepts in the form of Linux 6.8 before it refuses that form.
 const LAYERS: usize = 100;
 
 pub fn fills_volumes() -> Result<(), String> {
-    let mut machine = super::machine(&["/bin/story", INSIDE])?;
-    machine.programs = vec![(super::this()?, "story".into())];
+    let mut machine = super::machine(&["/bin/story", GUEST_COMMAND])?;
+    machine.programs = vec![(super::test_binary()?, "story".into())];
     machine.modules = vec!["overlay".into()];
-    let ran = machine.run(super::TIMEOUT, |line| println!("  {line}")).map_err(super::message)?;
-    if ran.code == 0 { Ok(()) } else { Err(format!("the story ended with {}", ran.code)) }
+    let result = machine.run(super::TIMEOUT, |line| println!("  {line}")).map_err(super::format_error)?;
+    if result.code == 0 { Ok(()) } else { Err(format!("the guest exited with {}", result.code)) }
 }
 
 /// The command that runs inside the machine.
-pub fn inside() -> Result<(), Box<dyn Error>> {
+pub fn guest_main() -> Result<(), Box<dyn Error>> {
     let layers: Vec<PathBuf> = (0..LAYERS).map(|number| format!("/tmp/{number:0>64}/fs").into()).collect();
     for (number, layer) in layers.iter().enumerate() {
         fs::create_dir_all(layer.join("srv"))?;

@@ -12,10 +12,10 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// The name of this program's command inside the machine.
-pub const INSIDE: &str = "write-until-the-power-is-cut";
+/// The subcommand of this test binary that runs in the guest.
+pub const GUEST_COMMAND: &str = "write-until-the-power-is-cut";
 /// The numbers of writes after which the power is cut: soon after the log has begun, and later.
-const CUTS: [usize; 2] = [3, 50];
+const WRITES_BEFORE_CUT: [usize; 2] = [3, 50];
 const ACKNOWLEDGED: &str = "acknowledged: ";
 const FOUND: &str = "found: ";
 const ALL_FOUND: &str = "that is all";
@@ -23,22 +23,22 @@ const ALL_FOUND: &str = "that is all";
 const ADDRESS: [u8; 4] = [192, 0, 2, 1];
 const WRITERS: u64 = 4;
 /// How long a manager may take to lead again.
-const BACK: Duration = Duration::from_secs(120);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn cut() -> Result<(), String> {
-    let place = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let disk = place.path().join("disk");
-    if !rswarm_chaos::vm::disk::format(&disk, 1 << 30, false).map_err(super::message)? {
+    let scratch = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let disk = scratch.path().join("disk");
+    if !rswarm_chaos::vm::disk::format(&disk, 1 << 30, false).map_err(super::format_error)? {
         rswarm_testing::skip_optional!("mke2fs is not installed (Debian's package is e2fsprogs)");
         return Ok(());
     }
-    let mut machine = super::machine(&["/bin/story", INSIDE])?;
-    machine.programs.push((super::this()?, "story".into()));
+    let mut machine = super::machine(&["/bin/story", GUEST_COMMAND])?;
+    machine.programs.push((super::test_binary()?, "story".into()));
     machine.disk = Some(disk);
     let mut acknowledged = BTreeSet::new();
-    for (life, cut_after) in CUTS.into_iter().map(Some).chain([None]).enumerate() {
+    for (boot, cut_after) in WRITES_BEFORE_CUT.into_iter().map(Some).chain([None]).enumerate() {
         let (mut found, mut written) = (BTreeSet::new(), 0);
-        let ran = machine.run_until(super::TIMEOUT, |line| {
+        let result = machine.run_until(super::TIMEOUT, |line| {
             if let Some(name) = line.strip_prefix(FOUND) {
                 found.insert(name.to_owned());
             } else if let Some(name) = line.strip_prefix(ACKNOWLEDGED) {
@@ -53,37 +53,37 @@ pub fn cut() -> Result<(), String> {
                 _ => ControlFlow::Continue(()),
             }
         });
-        if let Some(ran) = ran.map_err(super::message)? {
-            return Err(format!("in life {life} the story ended with {}", ran.code));
+        if let Some(result) = result.map_err(super::format_error)? {
+            return Err(format!("in boot {boot} the guest exited with {}", result.code));
         }
-        println!("  life {life}: {} found, {written} written, power cut", found.len());
+        println!("  boot {boot}: {} found, {written} written, power cut", found.len());
         // Services of this boot have not been looked for yet.
         let before: BTreeSet<String> =
-            acknowledged.iter().filter(|name| life_of(name) < life).cloned().collect();
+            acknowledged.iter().filter(|name| boot_of(name) < boot).cloned().collect();
         let lost: Vec<&String> = before.difference(&found).collect();
         if !lost.is_empty() {
-            return Err(format!("acknowledged before life {life}, and lost: {lost:?}"));
+            return Err(format!("acknowledged before boot {boot}, and lost: {lost:?}"));
         }
     }
     Ok(())
 }
 
-fn name(life: usize, number: u64) -> String {
-    format!("l{life}-{number}")
+fn name(boot: usize, number: u64) -> String {
+    format!("l{boot}-{number}")
 }
 
-fn life_of(name: &str) -> usize {
-    let life = name.strip_prefix('l').and_then(|name| name.split('-').next()?.parse().ok());
-    life.unwrap_or(usize::MAX)
+fn boot_of(name: &str) -> usize {
+    let boot = name.strip_prefix('l').and_then(|name| name.split('-').next()?.parse().ok());
+    boot.unwrap_or(usize::MAX)
 }
 
 /// Sets the machine's address, and creates a cluster on it.
-pub fn begin() -> Result<(), Box<dyn Error>> {
-    take_address()?;
+pub fn init_cluster() -> Result<(), Box<dyn Error>> {
+    assign_address()?;
     rswarm(&["init", "--advertise-addr", &std::net::Ipv4Addr::from(ADDRESS).to_string()]).map(drop)
 }
 
-fn take_address() -> Result<(), Box<dyn Error>> {
+fn assign_address() -> Result<(), Box<dyn Error>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         Links::open(&Netns::current()?)?.ensure_address("lo", std::net::IpAddr::from(ADDRESS), 32).await
@@ -92,18 +92,18 @@ fn take_address() -> Result<(), Box<dyn Error>> {
 }
 
 /// The command that runs inside the machine.
-pub fn inside() -> Result<(), Box<dyn Error>> {
+pub fn guest_main() -> Result<(), Box<dyn Error>> {
     // The number of this boot is stored beside the daemon's files, and synced before it is used.
     let counter = Path::new("/var/lib/life");
-    let life: usize = std::fs::read_to_string(counter).map_or(Ok(0), |life| life.parse())?;
-    std::fs::write(counter, (life + 1).to_string())?;
+    let boot: usize = std::fs::read_to_string(counter).map_or(Ok(0), |boot| boot.parse())?;
+    std::fs::write(counter, (boot + 1).to_string())?;
     std::fs::File::open(counter)?.sync_all()?;
     std::fs::File::open("/var/lib")?.sync_all()?;
-    if life == 0 {
-        begin()?;
+    if boot == 0 {
+        init_cluster()?;
     } else {
-        take_address()?;
-        // The daemon keeps running after this program has ended.
+        assign_address()?;
+        // The daemon keeps running after this program has exited.
         Command::new("rswarm").arg("daemon").stdin(Stdio::null()).spawn()?;
     }
     for name in services()?.lines() {
@@ -115,12 +115,12 @@ pub fn inside() -> Result<(), Box<dyn Error>> {
         for _ in 0..WRITERS {
             scope.spawn(|| {
                 loop {
-                    let name = name(life, next.fetch_add(1, Ordering::Relaxed));
-                    let message =
+                    let name = name(boot, next.fetch_add(1, Ordering::Relaxed));
+                    let args =
                         ["service", "create", "--detach", "--name", &name, "--replicas", "0", "rswarm/demo"];
-                    match rswarm(&message) {
+                    match rswarm(&args) {
                         Ok(_) => println!("{ACKNOWLEDGED}{name}"),
-                        Err(error) => println!("{name} was not made: {error}"),
+                        Err(error) => println!("{name} was not created: {error}"),
                     }
                 }
             });
@@ -131,7 +131,7 @@ pub fn inside() -> Result<(), Box<dyn Error>> {
 
 /// The names of all services, as soon as the manager leads.
 fn services() -> Result<String, Box<dyn Error>> {
-    let deadline = Instant::now() + BACK;
+    let deadline = Instant::now() + LEADER_TIMEOUT;
     loop {
         match rswarm(&["service", "ls", "--format", "{{.Name}}"]) {
             Ok(names) => return Ok(names),
@@ -142,11 +142,11 @@ fn services() -> Result<String, Box<dyn Error>> {
 }
 
 /// The standard output of a command.
-pub fn rswarm(words: &[&str]) -> Result<String, Box<dyn Error>> {
-    let output = Command::new("rswarm").args(words).stdin(Stdio::null()).output()?;
-    let message = String::from_utf8_lossy(&output.stderr);
+pub fn rswarm(args: &[&str]) -> Result<String, Box<dyn Error>> {
+    let output = Command::new("rswarm").args(args).stdin(Stdio::null()).output()?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
-        return Err(format!("`rswarm {}`: {}", words.join(" "), message.trim()).into());
+        return Err(format!("`rswarm {}`: {}", args.join(" "), stderr.trim()).into());
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

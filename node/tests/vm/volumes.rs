@@ -14,18 +14,18 @@ use std::time::{Duration, Instant};
 
 use crate::power::rswarm;
 
-/// The name of this program's command inside the machine; volumes follow as arguments.
-pub const INSIDE: &str = "use-volumes";
+/// The subcommand of this test binary that runs in the guest; volumes follow as arguments.
+pub const GUEST_COMMAND: &str = "use-volumes";
 /// The address of a virtual machine in QEMU's network, and that of this machine in it.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 15);
 const HOST: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
 /// How long a server may take to listen.
-const BEGINS: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-const WORD: &str = "from-the-server";
-const ANSWER: &str = "from-the-container";
+const SERVER_FILE: &str = "from-the-server";
+const CONTAINER_FILE: &str = "from-the-container";
 
-struct Kind {
+struct ServerKind {
     name: &'static str,
     program: &'static str,
     package: &'static str,
@@ -39,8 +39,8 @@ struct Kind {
     modules: &'static [&'static str],
 }
 
-const KINDS: [Kind; 2] = [
-    Kind {
+const SERVER_KINDS: [ServerKind; 2] = [
+    ServerKind {
         name: "nfs",
         program: "ganesha.nfsd",
         package: "nfs-ganesha-vfs",
@@ -56,7 +56,7 @@ const KINDS: [Kind; 2] = [
         volume: ["type=nfs", "device=:/files", "o=addr={host},nfsvers=4.2,port={port}"],
         modules: &["nfsv4"],
     },
-    Kind {
+    ServerKind {
         name: "cifs",
         program: "smbd",
         package: "samba",
@@ -87,7 +87,7 @@ const KINDS: [Kind; 2] = [
     },
 ];
 
-/// A running server, which ends when this value is dropped.
+/// A running server, which is stopped when dropped.
 struct Server {
     process: Child,
     directory: tempfile::TempDir,
@@ -96,7 +96,7 @@ struct Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // The server may have ended already. After SIGTERM it ends its child processes too.
+        // The server may have exited already. On SIGTERM it stops its child processes too.
         if let Ok(pid) = i32::try_from(self.process.id()) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
         }
@@ -106,24 +106,24 @@ impl Drop for Server {
 
 impl Server {
     /// Starts a server; `None` if it is not installed.
-    fn start(kind: &Kind) -> Result<Option<Self>, Box<dyn Error>> {
+    fn start(kind: &ServerKind) -> Result<Option<Self>, Box<dyn Error>> {
         let directory = tempfile::tempdir()?;
         let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
-        let fill = |text: &str| filled(text, directory.path(), port);
+        let fill = |text: &str| expand_placeholders(text, directory.path(), port);
         fs::create_dir(directory.path().join("files"))?;
-        fs::write(directory.path().join("files").join(WORD), WORD)?;
+        fs::write(directory.path().join("files").join(SERVER_FILE), SERVER_FILE)?;
         fs::write(directory.path().join("conf"), fill(kind.settings))?;
         let mut command = Command::new(kind.program);
-        command.args(kind.arguments.iter().map(|word| fill(word))).stdin(Stdio::null()).stdout(Stdio::null());
+        command.args(kind.arguments.iter().map(|arg| fill(arg))).stdin(Stdio::null()).stdout(Stdio::null());
         let process = match command.spawn() {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             started => started?,
         };
         let mut server = Self { process, directory, port };
-        let deadline = Instant::now() + BEGINS;
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
         while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err() {
-            if let Some(ended) = server.process.try_wait()? {
-                return Err(format!("{} ended with {ended}", kind.program).into());
+            if let Some(status) = server.process.try_wait()? {
+                return Err(format!("{} exited with {status}", kind.program).into());
             }
             if Instant::now() > deadline {
                 return Err(format!("{} does not listen", kind.program).into());
@@ -134,7 +134,7 @@ impl Server {
     }
 }
 
-fn filled(text: &str, directory: &Path, port: u16) -> String {
+fn expand_placeholders(text: &str, directory: &Path, port: u16) -> String {
     let directory = directory.display().to_string();
     text.replace("{dir}", &directory)
         .replace("{port}", &port.to_string())
@@ -146,11 +146,11 @@ pub fn on_servers() -> Result<(), String> {
 }
 
 fn serve() -> Result<(), Box<dyn Error>> {
-    let mut machine = super::machine(&["/bin/story", INSIDE])?;
-    machine.programs.push((super::this()?, "story".into()));
+    let mut machine = super::machine(&["/bin/story", GUEST_COMMAND])?;
+    machine.programs.push((super::test_binary()?, "story".into()));
     machine.is_networked = true;
     let mut servers = Vec::new();
-    for kind in &KINDS {
+    for kind in &SERVER_KINDS {
         let Some(server) = Server::start(kind)? else {
             println!(
                 "skipped in part: {} is not installed (Debian's package {})",
@@ -158,7 +158,8 @@ fn serve() -> Result<(), Box<dyn Error>> {
             );
             continue;
         };
-        let volume = kind.volume.map(|option| filled(option, server.directory.path(), server.port));
+        let volume =
+            kind.volume.map(|option| expand_placeholders(option, server.directory.path(), server.port));
         machine.command.extend([kind.name.to_owned()].into_iter().chain(volume));
         machine.modules.extend(kind.modules.iter().map(|name| (*name).to_owned()));
         servers.push((kind.name, server));
@@ -166,23 +167,23 @@ fn serve() -> Result<(), Box<dyn Error>> {
     if servers.is_empty() {
         return Ok(());
     }
-    let ran = machine.run(super::TIMEOUT, |line| println!("  {line}")).map_err(super::message)?;
-    if ran.code != 0 {
+    let result = machine.run(super::TIMEOUT, |line| println!("  {line}")).map_err(super::format_error)?;
+    if result.code != 0 {
         for (name, server) in &servers {
             println!(
                 "{name}: {}",
                 fs::read_to_string(server.directory.path().join("log")).unwrap_or_default()
             );
         }
-        return Err(format!("the story ended with {}", ran.code).into());
+        return Err(format!("the guest exited with {}", result.code).into());
     }
     for (name, server) in servers {
         let files = server.directory.path().join("files");
-        for word in [WORD, ANSWER] {
+        for file in [SERVER_FILE, CONTAINER_FILE] {
             let found =
-                fs::read_to_string(files.join(word)).map_err(|error| format!("{name}: {word}: {error}"))?;
-            if found != word {
-                return Err(format!("{name}: {word} holds {found:?}").into());
+                fs::read_to_string(files.join(file)).map_err(|error| format!("{name}: {file}: {error}"))?;
+            if found != file {
+                return Err(format!("{name}: {file} holds {found:?}").into());
             }
         }
     }
@@ -190,12 +191,12 @@ fn serve() -> Result<(), Box<dyn Error>> {
 }
 
 /// The command that runs inside the machine. Each volume is a name and three options.
-pub fn inside(volumes: &[String]) -> Result<(), Box<dyn Error>> {
-    volumes.chunks(4).try_for_each(used)
+pub fn guest_main(volumes: &[String]) -> Result<(), Box<dyn Error>> {
+    volumes.chunks(4).try_for_each(check_volume)
 }
 
 /// Reads the server's file in a container, writes another, and removes the volume.
-fn used(volume: &[String]) -> Result<(), Box<dyn Error>> {
+fn check_volume(volume: &[String]) -> Result<(), Box<dyn Error>> {
     let [name, options @ ..] = volume else { return Err("no volume".into()) };
     if !Path::new("/run/rswarm").exists() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -204,35 +205,35 @@ fn used(volume: &[String]) -> Result<(), Box<dyn Error>> {
             links.ensure_address("eth0", ADDRESS.into(), 24).await?;
             links.set_up("eth0").await
         })?;
-        told(&["init", "--advertise-addr", &ADDRESS.to_string()])?;
+        run_logged(&["init", "--advertise-addr", &ADDRESS.to_string()])?;
     }
     let options = options.iter().flat_map(|option| ["--opt", option]);
-    told(&["volume", "create"].into_iter().chain(options).chain([name.as_str()]).collect::<Vec<_>>())?;
+    run_logged(&["volume", "create"].into_iter().chain(options).chain([name.as_str()]).collect::<Vec<_>>())?;
     let mount = format!("source={name},target=/srv");
     let deadline_flags = ["--update-progress-deadline", "200s", "rswarm/demo"];
-    told(&[&["service", "create", "--name", name, "--mount", &mount][..], &deadline_flags].concat())?;
+    run_logged(&[&["service", "create", "--name", name, "--mount", &mount][..], &deadline_flags].concat())?;
     let task = format!("{name}.1:/srv");
-    told(&["cp", &format!("{task}/{WORD}"), "/tmp/word"])?;
-    if fs::read_to_string("/tmp/word")? != WORD {
+    run_logged(&["cp", &format!("{task}/{SERVER_FILE}"), "/tmp/word"])?;
+    if fs::read_to_string("/tmp/word")? != SERVER_FILE {
         return Err(format!("{name}: the container reads something else").into());
     }
-    fs::write(Path::new("/tmp").join(ANSWER), ANSWER)?;
-    told(&["cp", &format!("/tmp/{ANSWER}"), &task])?;
+    fs::write(Path::new("/tmp").join(CONTAINER_FILE), CONTAINER_FILE)?;
+    run_logged(&["cp", &format!("/tmp/{CONTAINER_FILE}"), &task])?;
     // Other options roll out without `volume rm`.
     let [kind, device, settings] = &volume[1..] else { return Err("a volume has three options".into()) };
     let changed = format!("{mount},volume-opt={kind},volume-opt={device},\"volume-opt={settings},ro\"");
-    told(&["service", "update", "--mount-add", &changed, name])?;
-    told(&["cp", &format!("{task}/{ANSWER}"), "/tmp/word"])?;
+    run_logged(&["service", "update", "--mount-add", &changed, name])?;
+    run_logged(&["cp", &format!("{task}/{CONTAINER_FILE}"), "/tmp/word"])?;
     if rswarm(&["cp", "/tmp/word", &task]).is_ok() {
         return Err(format!("{name}: the option `ro` has no effect").into());
     }
-    told(&["service", "rm", name])?;
-    told(&["volume", "rm", name])?;
+    run_logged(&["service", "rm", name])?;
+    run_logged(&["volume", "rm", name])?;
     Ok(())
 }
 
 /// Runs a command, and prints it first, because the machine may fail during the command.
-fn told(words: &[&str]) -> Result<String, Box<dyn Error>> {
-    println!("rswarm {}", words.join(" "));
-    rswarm(words)
+fn run_logged(args: &[&str]) -> Result<String, Box<dyn Error>> {
+    println!("rswarm {}", args.join(" "));
+    rswarm(args)
 }

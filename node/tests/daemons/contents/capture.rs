@@ -1,4 +1,4 @@
-//! The packets on all links of a room, searched for a text.
+//! Captures the packets on all interfaces of a sandbox, and counts those that match.
 
 use crate::sandbox::Sandbox;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
@@ -8,43 +8,43 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-/// The kernel keeps so many bytes until they are read.
-const WAITING: usize = 64 << 20;
+/// The size of the socket's receive buffer.
+const RECEIVE_BUFFER_BYTES: usize = 64 << 20;
 
-/// A search that goes on until it is dropped.
+/// A packet capture that runs until it is dropped.
 pub struct Capture {
     found: Arc<AtomicUsize>,
-    ends: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Capture {
-    /// Searches all packets from now on with this function.
-    pub fn start(sandbox: &Sandbox, has: impl Fn(&[u8]) -> bool + Send + 'static) -> Self {
+    /// Starts counting the packets that match a predicate.
+    pub fn start(sandbox: &Sandbox, is_match: impl Fn(&[u8]) -> bool + Send + 'static) -> Self {
         let open =
             || socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::EthAll);
-        let socket = sandbox.netns.run(open).expect("the namespace is there").expect("a socket for packets");
-        setsockopt(&socket, sockopt::RcvBufForce, &WAITING).expect("room for packets");
-        // Any kind of socket reads in this way.
+        let socket = sandbox.netns.run(open).expect("the namespace exists").expect("a socket for packets");
+        setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES).expect("a receive buffer");
+        // `UdpSocket::recv` works on any kind of socket.
         let socket = UdpSocket::from(socket);
-        socket.set_read_timeout(Some(Duration::from_millis(50))).expect("a time");
-        let (found, ends) = (Arc::<AtomicUsize>::default(), Arc::<AtomicBool>::default());
-        let (count, is_over) = (found.clone(), ends.clone());
+        socket.set_read_timeout(Some(Duration::from_millis(50))).expect("a nonzero timeout");
+        let (found, stop) = (Arc::<AtomicUsize>::default(), Arc::<AtomicBool>::default());
+        let (count, should_stop) = (found.clone(), stop.clone());
         let thread = thread::spawn(move || {
             let mut packet = vec![0; 256 << 10];
-            while !is_over.load(Ordering::Relaxed) {
-                // Without packets, the time runs out.
+            while !should_stop.load(Ordering::Relaxed) {
+                // The read times out when there are no packets.
                 if let Ok(length) = socket.recv(&mut packet)
-                    && has(&packet[..length])
+                    && is_match(&packet[..length])
                 {
                     count.fetch_add(1, Ordering::Relaxed);
                 }
             }
         });
-        Self { found, ends, thread: Some(thread) }
+        Self { found, stop, thread: Some(thread) }
     }
 
-    /// The number of packets with the text so far.
+    /// The number of matching packets so far.
     pub fn found(&self) -> usize {
         self.found.load(Ordering::Relaxed)
     }
@@ -52,7 +52,7 @@ impl Capture {
 
 impl Drop for Capture {
     fn drop(&mut self) {
-        self.ends.store(true, Ordering::Relaxed);
+        self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }

@@ -1,6 +1,6 @@
 //! shepherd: a script around the docker command, which updates each service to the newest image of its tag.
 
-use super::{Docker, done, get};
+use super::{Docker, call_ok, get};
 use crate::sandbox::{Sandbox, cluster};
 use serde_json::json;
 
@@ -14,11 +14,11 @@ fn an_update_without_a_change_leaves_a_previous_spec() {
         "TaskTemplate": { "ContainerSpec": { "Image": "rswarm/demo" } },
         "Mode": { "Replicated": { "Replicas": 0 } },
     });
-    done(node, "POST", "/services/create", &spec);
+    call_ok(node, "POST", "/services/create", &spec);
     let service = get(node, "/services/web");
     assert_eq!(service.get("PreviousSpec"), None);
     let update = format!("/services/web/update?version={}", service["Version"]["Index"]);
-    done(node, "POST", &update, &service["Spec"]);
+    call_ok(node, "POST", &update, &service["Spec"]);
     assert_eq!(get(node, "/services/web")["PreviousSpec"], service["Spec"]);
 }
 

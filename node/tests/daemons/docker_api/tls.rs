@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 type Identity = (String, String);
 
-/// The certificate of a new authority, and a function that issues others.
-fn acme_server() -> (String, impl Fn(&str) -> Identity) {
+/// Creates a CA, and returns its certificate and a function that issues certificates.
+fn new_ca() -> (String, impl Fn(&str) -> Identity) {
     let mut params = rcgen::CertificateParams::new(Vec::<String>::new()).expect("no names");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let key = rcgen::KeyPair::generate().expect("a key");
@@ -29,10 +29,10 @@ fn certificate(pem: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(pem.as_bytes()).expect("a certificate")
 }
 
-/// The answer to a client that trusts `root`; nothing if it gets none.
-fn answer(node: &Node<'_>, root: &str, client: Option<&Identity>) -> Option<String> {
+/// The response to a client that trusts `root`; `None` if it gets none.
+fn get_version(node: &Node<'_>, root: &str, client: Option<&Identity>) -> Option<String> {
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(certificate(root)).expect("an authority");
+    roots.add(certificate(root)).expect("a CA certificate");
     let config =
         rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
@@ -49,11 +49,11 @@ fn answer(node: &Node<'_>, root: &str, client: Option<&Identity>) -> Option<Stri
     let client = rustls::ClientConnection::new(Arc::new(config), name).expect("a client");
     let stream =
         node.sandbox.netns.run(|| TcpStream::connect("127.0.0.1:2376")).expect("the namespace").ok()?;
-    stream.set_read_timeout(Some(TIMEOUT)).expect("a time other than 0");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a nonzero timeout");
     let mut stream = rustls::StreamOwned::new(client, stream);
     stream.write_all(b"GET /version HTTP/1.0\r\n\r\n").ok()?;
     let mut response = Vec::new();
-    // A refusal arrives in place of the answer.
+    // If the server rejects the certificate, the read fails with a TLS alert.
     let _ = stream.read_to_end(&mut response);
     (!response.is_empty()).then(|| String::from_utf8_lossy(&response).into_owned())
 }
@@ -61,7 +61,7 @@ fn answer(node: &Node<'_>, root: &str, client: Option<&Identity>) -> Option<Stri
 #[test]
 fn clients_on_other_machines_need_a_certificate() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let ((root, issue), (other_root, issue_other)) = (acme_server(), acme_server());
+    let ((root, issue), (other_root, issue_other)) = (new_ca(), new_ca());
     let (own, key) = issue("127.0.0.1");
     let mut node = sandbox.machine("n1");
     let mut settings = "docker-addr = \"127.0.0.1:2376\"\n".to_owned();
@@ -75,15 +75,15 @@ fn clients_on_other_machines_need_a_certificate() {
 
     let (ann, stranger) = (issue("ann"), issue_other("ann"));
     let is_served = |node: &Node<'_>, client: &Identity| {
-        answer(node, &root, Some(client)).is_some_and(|response| response.contains("\"ApiVersion\""))
+        get_version(node, &root, Some(client)).is_some_and(|response| response.contains("\"ApiVersion\""))
     };
     node.until("the port is open", |node| is_served(node, &ann));
-    assert_eq!(answer(&node, &root, None), None, "a client without a certificate");
-    assert!(!is_served(&node, &stranger), "another authority has signed this one");
+    assert_eq!(get_version(&node, &root, None), None, "a client without a certificate");
+    assert!(!is_served(&node, &stranger), "another CA has signed this one");
 
     fs::write(sandbox.path("ca"), "damaged").expect("a file");
-    assert!(is_served(&node, &ann), "the former authority stays");
+    assert!(is_served(&node, &ann), "the former CA stays");
     fs::write(sandbox.path("ca"), &other_root).expect("a file");
-    node.until("the new authority counts", |node| is_served(node, &stranger));
+    node.until("the new CA is trusted", |node| is_served(node, &stranger));
     assert!(!is_served(&node, &ann));
 }

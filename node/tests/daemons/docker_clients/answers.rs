@@ -1,5 +1,5 @@
-//! Each answer of the API, decoded once: a typed client refuses a field of another type, a missing field that always is
-//! there, and a word that Docker does not know.
+//! Decodes every API response once. A typed client rejects fields of the wrong type, missing required fields, and enum
+//! values that Docker does not define.
 
 use super::{accepted, container, create, now, running, until, version, with_client};
 use crate::image_kit::{docker_archive, two_layers};
@@ -27,13 +27,13 @@ fn a_typed_client_reads_all_about_the_cluster() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
     with_client(&nodes[0], async |docker| {
-        daemon(&docker).await;
-        members(&docker).await;
-        contents(&docker).await;
-        networks(&docker).await;
-        volumes(&docker).await;
-        services(&docker).await;
-        events(&docker).await;
+        check_daemon(&docker).await;
+        check_nodes_and_swarm(&docker).await;
+        check_configs_and_secrets(&docker).await;
+        check_networks(&docker).await;
+        check_volumes(&docker).await;
+        check_services(&docker).await;
+        check_events(&docker).await;
     });
 }
 
@@ -49,17 +49,17 @@ fn a_typed_client_reads_all_about_the_containers_and_images_of_a_node() {
         });
         create(&docker, spec).await;
         let id = container(&running(&docker, "web").await);
-        state(&docker, &id).await;
-        program(&docker, &id).await;
-        files(&docker, &id).await;
-        end(&docker, &id).await;
-        images(&docker).await;
-        usage(&docker).await;
+        check_container_state(&docker, &id).await;
+        check_exec(&docker, &id).await;
+        check_copy(&docker, &id).await;
+        check_stop_restart_and_kill(&docker, &id).await;
+        check_images(&docker).await;
+        check_disk_usage(&docker).await;
     });
 }
 
 #[test]
-fn a_typed_client_makes_a_cluster_and_leaves_it() {
+fn a_typed_client_creates_joins_and_leaves_a_cluster() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = [sandbox.daemon("n1"), sandbox.daemon("n2")];
     let mut token = None;
@@ -67,7 +67,7 @@ fn a_typed_client_makes_a_cluster_and_leaves_it() {
         let addr = Some("127.0.0.1:2377".to_owned());
         let request =
             SwarmInitRequest { listen_addr: addr.clone(), advertise_addr: addr, ..Default::default() };
-        let id = docker.init_swarm(request).await.expect("there was none");
+        let id = docker.init_swarm(request).await.expect("init succeeds");
         let node = docker.inspect_node(&id).await.expect("it is in the cluster");
         assert!(node.manager_status.is_some_and(|status| status.leader == Some(true)));
         let swarm = docker.inspect_swarm().await.expect("a cluster");
@@ -81,28 +81,28 @@ fn a_typed_client_makes_a_cluster_and_leaves_it() {
             ..Default::default()
         };
         docker.join_swarm(request).await.expect("the token is good");
-        let swarm = docker.info().await.expect("facts").swarm.expect("its place in the cluster");
+        let swarm = docker.info().await.expect("system info").swarm.expect("swarm info");
         assert_eq!(swarm.control_available, Some(false));
         docker.leave_swarm(Some(LeaveSwarmOptions { force: true })).await.expect("workers may leave");
-        let is_out = async || {
-            let swarm = docker.info().await.expect("facts").swarm?;
+        let has_left = async || {
+            let swarm = docker.info().await.expect("system info").swarm?;
             (swarm.local_node_state == Some(LocalNodeState::INACTIVE)).then_some(())
         };
-        until("it is out", is_out).await;
+        until("the node has left", has_left).await;
     });
 }
 
-async fn daemon(docker: &Docker) {
-    assert_eq!(docker.ping().await.expect("an answer"), "OK");
+async fn check_daemon(docker: &Docker) {
+    assert_eq!(docker.ping().await.expect("a response"), "OK");
     let version = docker.version().await.expect("a version");
     assert!(version.min_api_version.is_some() && version.components.is_some_and(|all| !all.is_empty()));
-    let swarm = docker.info().await.expect("facts").swarm.expect("its place in the cluster");
+    let swarm = docker.info().await.expect("system info").swarm.expect("swarm info");
     assert_eq!(swarm.local_node_state, Some(LocalNodeState::ACTIVE));
     assert!(docker.list_plugins(None).await.expect("a list").is_empty());
 }
 
-/// The nodes, and the cluster as a whole. Both take back what they have told.
-async fn members(docker: &Docker) {
+/// Node and swarm specs can be written back as they were read.
+async fn check_nodes_and_swarm(docker: &Docker) {
     // On a busy machine, the node's status may change in between.
     let update = async || {
         let node = docker.list_nodes(None).await.expect("nodes").remove(0);
@@ -110,68 +110,68 @@ async fn members(docker: &Docker) {
         let (id, spec) = node.id.zip(node.spec).expect("an id and a spec");
         accepted(docker.update_node(&id, spec, options).await)
     };
-    until("the node takes its spec back", update).await;
+    until("the node update is accepted", update).await;
     let swarm = docker.inspect_swarm().await.expect("a cluster");
     let options = UpdateSwarmOptions { version: version(swarm.version), ..Default::default() };
     docker.update_swarm(swarm.spec.expect("a spec"), options).await.expect("nothing changes");
 }
 
-async fn contents(docker: &Docker) {
+async fn check_configs_and_secrets(docker: &Docker) {
     let spec = |data: &str| ConfigSpec {
         name: Some("site".into()),
         data: Some(data.to_owned()),
         ..Default::default()
     };
-    let id = docker.create_config(spec("b25l")).await.expect("it is created").id;
+    let id = docker.create_config(spec("b25l")).await.expect("create succeeds").id;
     let options = UpdateConfigOptions {
-        version: version(docker.inspect_config(&id).await.expect("it is there").version),
+        version: version(docker.inspect_config(&id).await.expect("inspect succeeds").version),
     };
-    docker.update_config(&id, spec("dHdv"), options).await.expect("it is changed");
+    docker.update_config(&id, spec("dHdv"), options).await.expect("update succeeds");
     let config = docker.list_configs(None).await.expect("configs").remove(0);
     assert_eq!(config.spec.and_then(|spec| spec.data).as_deref(), Some("dHdv"));
-    docker.delete_config(&id).await.expect("it is removed");
+    docker.delete_config(&id).await.expect("remove succeeds");
 
     let mut spec = SecretSpec { name: Some("key".into()), data: Some("b25l".into()), ..Default::default() };
-    let id = docker.create_secret(spec.clone()).await.expect("it is created").id;
+    let id = docker.create_secret(spec.clone()).await.expect("create succeeds").id;
     let options = UpdateSecretOptions {
-        version: version(docker.inspect_secret(&id).await.expect("it is there").version),
+        version: version(docker.inspect_secret(&id).await.expect("inspect succeeds").version),
     };
     spec.data = None;
     spec.labels = Some([("a".to_owned(), "b".to_owned())].into());
-    docker.update_secret(&id, spec, options).await.expect("it is changed");
+    docker.update_secret(&id, spec, options).await.expect("update succeeds");
     let secret = docker.list_secrets(None).await.expect("secrets").remove(0);
     assert!(secret.spec.and_then(|spec| spec.labels).is_some_and(|labels| labels["a"] == "b"));
-    docker.delete_secret(&id).await.expect("it is removed");
+    docker.delete_secret(&id).await.expect("remove succeeds");
 }
 
-async fn networks(docker: &Docker) {
+async fn check_networks(docker: &Docker) {
     let request = |name: &str| NetworkCreateRequest {
         name: name.to_owned(),
         driver: Some("overlay".into()),
         ..Default::default()
     };
-    let id = docker.create_network(request("back")).await.expect("it is created").id;
+    let id = docker.create_network(request("back")).await.expect("create succeeds").id;
     let verbose = InspectNetworkOptions { verbose: true, ..Default::default() };
-    let network = docker.inspect_network("back", Some(verbose)).await.expect("it is there");
+    let network = docker.inspect_network("back", Some(verbose)).await.expect("inspect succeeds");
     assert_eq!(network.id.as_deref(), Some(id.as_str()));
-    docker.create_network(request("front")).await.expect("it is created");
-    docker.remove_network("front").await.expect("it is removed");
+    docker.create_network(request("front")).await.expect("create succeeds");
+    docker.remove_network("front").await.expect("remove succeeds");
     let pruned = docker.prune_networks(None).await.expect("nobody uses the other");
     assert_eq!(pruned.networks_deleted, Some(vec!["back".to_owned()]));
     assert_eq!(docker.list_networks(None).await.expect("networks").len(), 1, "the default network stays");
 }
 
-async fn volumes(docker: &Docker) {
+async fn check_volumes(docker: &Docker) {
     let request = VolumeCreateRequest { name: Some("data".into()), ..Default::default() };
-    let volume = docker.create_volume(request).await.expect("it is created");
-    assert_eq!(docker.inspect_volume("data").await.expect("it is there"), volume);
+    let volume = docker.create_volume(request).await.expect("create succeeds");
+    assert_eq!(docker.inspect_volume("data").await.expect("inspect succeeds"), volume);
     let listed = docker.list_volumes(None::<ListVolumesOptions>).await.expect("volumes");
     assert_eq!(listed.volumes, Some(vec![volume]));
-    docker.remove_volume("data", None::<RemoveVolumeOptions>).await.expect("it is removed");
+    docker.remove_volume("data", None::<RemoveVolumeOptions>).await.expect("remove succeeds");
     docker.prune_volumes(None::<PruneVolumesOptions>).await.expect("there is nothing to remove");
 }
 
-async fn services(docker: &Docker) {
+async fn check_services(docker: &Docker) {
     let spec = json!({
         "Name": "web",
         "Labels": { "tier": "front" },
@@ -190,17 +190,17 @@ async fn services(docker: &Docker) {
     });
     let id = create(docker, spec).await;
     let task = running(docker, "web").await.id.expect("an id");
-    assert_eq!(docker.inspect_task(&task).await.expect("it is there").service_id, Some(id.clone()));
+    assert_eq!(docker.inspect_task(&task).await.expect("inspect succeeds").service_id, Some(id.clone()));
     let options = ListServicesOptions { status: Some(true), ..Default::default() };
     let listed = docker.list_services(Some(options)).await.expect("services").remove(0);
     assert_eq!(listed.service_status.and_then(|status| status.running_tasks), Some(1));
 
-    let service = docker.inspect_service("web", None).await.expect("it is there");
+    let service = docker.inspect_service("web", None).await.expect("inspect succeeds");
     let mut spec = service.spec.expect("a spec");
     spec.labels = Some([("tier".to_owned(), "back".to_owned())].into());
     let options = UpdateServiceOptions { version: version(service.version), ..Default::default() };
-    docker.update_service(&id, spec.clone(), options, None).await.expect("it is changed");
-    let changed = docker.inspect_service(&id, None).await.expect("it is there").spec;
+    docker.update_service(&id, spec.clone(), options, None).await.expect("update succeeds");
+    let changed = docker.inspect_service(&id, None).await.expect("inspect succeeds").spec;
     assert_eq!(changed, Some(spec), "the service is as the client wrote it");
 
     let both = || Some(LogsOptions { stdout: true, stderr: true, ..Default::default() });
@@ -212,10 +212,10 @@ async fn services(docker: &Docker) {
     assert!(until("its output arrives", line).await.to_string().ends_with('\n'));
     let lines: Vec<LogOutput> = docker.task_logs(&task, both()).try_collect().await.expect("whole lines");
     assert!(!lines.is_empty());
-    docker.delete_service(&id).await.expect("it is removed");
+    docker.delete_service(&id).await.expect("remove succeeds");
 }
 
-async fn events(docker: &Docker) {
+async fn check_events(docker: &Docker) {
     // The service was created in this second.
     let next = now().parse::<u64>().expect("seconds") + 1;
     let options =
@@ -226,41 +226,42 @@ async fn events(docker: &Docker) {
     }
 }
 
-async fn state(docker: &Docker, id: &str) {
+async fn check_container_state(docker: &Docker, id: &str) {
     let listed = docker.list_containers(None).await.expect("containers");
     assert_eq!(listed[0].id.as_deref(), Some(id), "the task names its container");
-    let details = docker.inspect_container(id, None).await.expect("it is there");
+    let details = docker.inspect_container(id, None).await.expect("inspect succeeds");
     assert!(details.state.is_some_and(|state| state.running == Some(true)));
     let top = docker.top_processes(id, None).await.expect("processes");
     assert!(top.processes.is_some_and(|processes| !processes.is_empty()));
     let once = StatsOptions { stream: false, one_shot: true };
-    let stats: Vec<_> = docker.stats(id, Some(once)).try_collect().await.expect("its use");
+    let stats: Vec<_> = docker.stats(id, Some(once)).try_collect().await.expect("stats");
     assert_eq!(stats.len(), 1);
     let options = LogsOptions { stdout: true, ..Default::default() };
     let lines: Vec<LogOutput> = docker.logs(id, Some(options)).try_collect().await.expect("whole lines");
     assert!(lines.iter().all(|line| matches!(line, LogOutput::StdOut { .. })), "{lines:?}");
 }
 
-/// A program that is started in a container.
-async fn program(docker: &Docker, id: &str) {
+/// Runs an exec process in a container.
+async fn check_exec(docker: &Docker, id: &str) {
     let config = json!({ "Cmd": ["/rswarm", "--version"], "AttachStdout": true });
-    let config: ExecConfig = serde_json::from_value(config).expect("it is a program");
-    let exec = docker.create_exec(id, config).await.expect("it is known").id;
-    let started = docker.start_exec(&exec, None).await.expect("it starts");
+    let config: ExecConfig = serde_json::from_value(config).expect("a valid exec config");
+    let exec = docker.create_exec(id, config).await.expect("the exec is created").id;
+    let started = docker.start_exec(&exec, None).await.expect("the exec starts");
     let StartExecResults::Attached { output, input: _input } = started else { panic!("it is detached") };
     let lines: Vec<LogOutput> = output.try_collect().await.expect("its output");
     assert!(lines.iter().any(|line| line.to_string().starts_with("rswarm ")), "{lines:?}");
     let code = async || docker.inspect_exec(&exec).await.expect("it is remembered").exit_code;
-    assert_eq!(until("it has ended", code).await, 0);
+    assert_eq!(until("the process has exited", code).await, 0);
 }
 
 /// Files are copied out of a container, and into it.
-async fn files(docker: &Docker, id: &str) {
+async fn check_copy(docker: &Docker, id: &str) {
     let options = ContainerArchiveInfoOptions { path: "/etc/passwd".into() };
-    let file = docker.get_container_archive_info(id, Some(options)).await.expect("it is there");
+    let file = docker.get_container_archive_info(id, Some(options)).await.expect("inspect succeeds");
     assert_eq!(file.name, "passwd");
     let options = DownloadFromContainerOptions { path: "/etc/passwd".into() };
-    let chunks: Vec<_> = docker.download_from_container(id, Some(options)).try_collect().await.expect("it");
+    let chunks: Vec<_> =
+        docker.download_from_container(id, Some(options)).try_collect().await.expect("an archive");
     let archive: Vec<u8> = chunks.iter().flatten().copied().collect();
     let options = UploadToContainerOptions { path: "/etc".into(), ..Default::default() };
     let copied = docker.upload_to_container(id, Some(options), body_full(archive.into())).await;
@@ -268,24 +269,24 @@ async fn files(docker: &Docker, id: &str) {
 }
 
 /// The container that runs, if there is one.
-async fn listed(docker: &Docker) -> Option<String> {
+async fn running_container(docker: &Docker) -> Option<String> {
     docker.list_containers(None).await.expect("containers").pop()?.id
 }
 
-/// Containers end in each of the ways that clients know, and their service replaces them.
-async fn end(docker: &Docker, id: &str) {
-    docker.stop_container(id, None).await.expect("it runs");
-    let ended: Vec<_> = docker.wait_container(id, None).try_collect().await.expect("its exit code");
-    assert_eq!(ended[0].status_code, 0);
-    let second = until("the second runs", async || listed(docker).await).await;
-    docker.restart_container(&second, None).await.expect("it runs");
-    let third = until("the third runs", async || listed(docker).await).await;
-    docker.kill_container(&third, None).await.expect("it runs");
-    docker.delete_service("web").await.expect("it is removed");
+/// Stops, restarts and kills containers, which their service replaces.
+async fn check_stop_restart_and_kill(docker: &Docker, id: &str) {
+    docker.stop_container(id, None).await.expect("the container is running");
+    let exits: Vec<_> = docker.wait_container(id, None).try_collect().await.expect("its exit code");
+    assert_eq!(exits[0].status_code, 0);
+    let second = until("the second runs", async || running_container(docker).await).await;
+    docker.restart_container(&second, None).await.expect("the container is running");
+    let third = until("the third runs", async || running_container(docker).await).await;
+    docker.kill_container(&third, None).await.expect("the container is running");
+    docker.delete_service("web").await.expect("remove succeeds");
     docker.prune_containers(None).await.expect("there is nothing to remove");
 }
 
-async fn images(docker: &Docker) {
+async fn check_images(docker: &Docker) {
     let name = "127.0.0.1:9/box:1";
     let archive = docker_archive(&[name], &two_layers());
     let load = docker.import_image(ImportImageOptions::default(), body_full(archive.into()), None);
@@ -294,13 +295,17 @@ async fn images(docker: &Docker) {
         output.iter().any(|line| line.stream.as_ref().is_some_and(|text| text.contains(name))),
         "{output:?}"
     );
-    docker.inspect_image(name).await.expect("it is there");
+    docker.inspect_image(name).await.expect("inspect succeeds");
     docker.image_history(name).await.expect("its steps");
     docker.inspect_registry_image(name, None).await.expect("managers have it");
     let chunks: Vec<_> = docker.export_image(name).try_collect().await.expect("an archive");
     assert!(chunks.iter().flatten().count() > 1024);
-    // An image that cannot be sent is refused, and no archive begins.
-    let own = docker.export_image("rswarm/demo").try_collect::<Vec<_>>().await.expect_err("nobody needs it");
+    // Exporting a built-in image fails before the archive starts.
+    let own = docker
+        .export_image("rswarm/demo")
+        .try_collect::<Vec<_>>()
+        .await
+        .expect_err("a built-in image cannot be exported");
     assert!(own.to_string().contains("is built into rswarm"), "{own}");
 
     let tag = TagImageOptions { repo: Some("127.0.0.1:9/other".into()), tag: Some("2".into()) };
@@ -317,7 +322,7 @@ async fn images(docker: &Docker) {
     assert!(pulled.expect_err("there is no registry").to_string().contains("127.0.0.1:9"));
 }
 
-async fn usage(docker: &Docker) {
+async fn check_disk_usage(docker: &Docker) {
     let used = docker.df(None).await.expect("sizes");
     assert!(used.image_usage.is_some() && used.volume_usage.is_some());
     docker.prune_build(None::<PruneBuildOptions>).await.expect("there is nothing to remove");

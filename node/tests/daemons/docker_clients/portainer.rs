@@ -1,4 +1,4 @@
-//! Portainer: its server takes snapshots of each node, and its agent finds its own place in the cluster.
+//! Portainer: its server takes snapshots of each node, and its agent discovers its own network and node.
 
 use super::{container, create, running, with_client};
 use crate::sandbox::{Sandbox, cluster};
@@ -7,7 +7,7 @@ use bollard::query_parameters::{ListContainersOptions, ListImagesOptions, ListVo
 use serde_json::json;
 
 #[test]
-fn portainer_takes_a_snapshot_and_its_agent_finds_its_place() {
+fn portainer_takes_a_snapshot_and_its_agent_discovers_its_node() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
     with_client(&nodes[0], async |docker| {
@@ -26,8 +26,8 @@ fn portainer_takes_a_snapshot_and_its_agent_finds_its_place() {
 }
 
 async fn snapshot(docker: &Docker, id: &str) {
-    docker.ping().await.expect("an answer");
-    let info = docker.info().await.expect("facts");
+    docker.ping().await.expect("a response");
+    let info = docker.info().await.expect("system info");
     assert!(info.swarm.is_some_and(|swarm| swarm.control_available == Some(true)));
     assert!(info.server_version.is_some() && info.ncpu > Some(0) && info.mem_total > Some(0));
 
@@ -41,9 +41,10 @@ async fn snapshot(docker: &Docker, id: &str) {
     let all = ListContainersOptions { all: true, ..Default::default() };
     let containers = docker.list_containers(Some(all)).await.expect("containers");
     assert_eq!(containers.iter().filter_map(|one| one.id.as_deref()).collect::<Vec<_>>(), [id]);
-    let config = docker.inspect_container(id, None).await.expect("it runs").config.expect("a config");
+    let config =
+        docker.inspect_container(id, None).await.expect("the container is running").config.expect("a config");
     assert!(config.env.is_some_and(|env| env.contains(&"A=1".to_owned())));
-    // A container may end before it is looked at. Unless the answer has these words, the snapshot fails.
+    // A container may exit before it is inspected. The snapshot fails unless the error has this text.
     let gone = docker.inspect_container("0123456789ab", None).await.expect_err("there is none");
     assert!(gone.to_string().contains("No such container"), "{gone}");
 
@@ -55,16 +56,17 @@ async fn snapshot(docker: &Docker, id: &str) {
 
 /// The agent looks up its own container, and through it its network and node.
 async fn agent(docker: &Docker, id: &str) {
-    let own = docker.inspect_container(id, None).await.expect("it runs");
+    let own = docker.inspect_container(id, None).await.expect("the container is running");
     let labels = own.config.and_then(|config| config.labels).expect("labels");
     assert_eq!(labels["com.docker.swarm.service.name"], "portainer_agent");
     let networks = own.network_settings.and_then(|settings| settings.networks).expect("networks");
-    let place = networks.into_values().next().expect("a network");
-    assert!(place.ip_address.is_some_and(|address| !address.is_empty()));
-    let network = docker.inspect_network(&place.network_id.expect("an id"), None).await.expect("it is there");
+    let attachment = networks.into_values().next().expect("a network");
+    assert!(attachment.ip_address.is_some_and(|address| !address.is_empty()));
+    let network =
+        docker.inspect_network(&attachment.network_id.expect("an id"), None).await.expect("inspect succeeds");
     assert_eq!((network.scope.as_deref(), network.ingress), (Some("swarm"), Some(false)));
 
-    let swarm = docker.info().await.expect("facts").swarm.expect("its place in the cluster");
-    let node = docker.inspect_node(&swarm.node_id.expect("an id")).await.expect("it is there");
+    let swarm = docker.info().await.expect("system info").swarm.expect("swarm info");
+    let node = docker.inspect_node(&swarm.node_id.expect("an id")).await.expect("inspect succeeds");
     assert!(node.manager_status.is_some_and(|status| status.leader == Some(true)));
 }

@@ -1,5 +1,4 @@
-//! swarm-cronjob: it starts the tasks of a service at the times that the service's labels say, by changes that only
-//! count up.
+//! swarm-cronjob starts a service's tasks on the schedule in its labels, by incrementing `ForceUpdate`.
 
 use super::{accepted, create, filters, now, tasks, until, version, with_client};
 use crate::sandbox::{Sandbox, TIMEOUT, cluster};
@@ -12,25 +11,28 @@ use std::pin::pin;
 use tokio::time::timeout;
 
 #[test]
-fn swarm_cronjob_runs_a_service_again_and_again() {
+fn swarm_cronjob_runs_a_service_repeatedly() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 0);
     with_client(&nodes[0], async |docker| {
-        let begun = now();
-        let program = json!({ "Image": "rswarm/demo", "Command": ["/rswarm", "--version"] });
+        let started_at = now();
+        let container_spec = json!({ "Image": "rswarm/demo", "Command": ["/rswarm", "--version"] });
         let spec = json!({
             "Name": "job",
             "Labels": { "swarm.cronjob.enable": "true", "swarm.cronjob.schedule": "* * * * *" },
-            "TaskTemplate": { "ContainerSpec": program, "RestartPolicy": { "Condition": "none" } },
+            "TaskTemplate": { "ContainerSpec": container_spec, "RestartPolicy": { "Condition": "none" } },
             "Mode": { "Replicated": { "Replicas": 0 } },
         });
         create(&docker, spec).await;
         for count in 1..=3 {
-            // The last update may end in between.
+            // The previous update may complete in between and cause a version conflict.
             until("the change is accepted", async || run(&docker).await).await;
-            until("another task has ended", async || (ended(&docker).await == count).then_some(())).await;
+            until("another task has exited", async || {
+                (completed_tasks(&docker).await == count).then_some(())
+            })
+            .await;
         }
-        change(&docker, begun).await;
+        check_update_events(&docker, started_at).await;
     });
 }
 
@@ -41,7 +43,7 @@ async fn job(docker: &Docker) -> Service {
     docker.list_services(Some(options)).await.expect("services").remove(0)
 }
 
-/// Starts a task by a change of the number that counts forced updates.
+/// Starts a task by changing `ForceUpdate`.
 async fn run(docker: &Docker) -> Option<()> {
     let service = job(docker).await;
     let mut spec = service.spec.expect("a spec");
@@ -53,21 +55,24 @@ async fn run(docker: &Docker) -> Option<()> {
     accepted(docker.update_service(&service.id?, spec, options, None).await).map(drop)
 }
 
-/// The number of tasks that have done their work.
-async fn ended(docker: &Docker) -> usize {
+/// The number of completed tasks.
+async fn completed_tasks(docker: &Docker) -> usize {
     let all = tasks(docker, "job").await;
     let states = all.iter().filter_map(|task| task.status.as_ref()?.state);
     states.filter(|state| *state == TaskState::COMPLETE).count()
 }
 
-/// An event of a service names it, and tells how far its update is.
-async fn change(docker: &Docker, begun: String) {
-    let options =
-        EventsOptions { since: Some(begun), filters: filters(&[("type", "service")]), ..Default::default() };
+/// Service events carry the service's name and update state.
+async fn check_update_events(docker: &Docker, started_at: String) {
+    let options = EventsOptions {
+        since: Some(started_at),
+        filters: filters(&[("type", "service")]),
+        ..Default::default()
+    };
     let mut events = pin!(docker.events(Some(options)));
     loop {
-        let event = timeout(TIMEOUT, events.try_next()).await.expect("it comes in time").expect("an event");
-        let actor = event.and_then(|event| event.actor).expect("the stream goes on");
+        let event = timeout(TIMEOUT, events.try_next()).await.expect("no timeout").expect("an event");
+        let actor = event.and_then(|event| event.actor).expect("the stream continues");
         let attributes = actor.attributes.expect("attributes");
         assert_eq!(attributes["name"], "job");
         if attributes.contains_key("updatestate.new") {

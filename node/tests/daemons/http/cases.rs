@@ -1,16 +1,16 @@
 //! Traefik labels and WebSockets, as used in real deployments.
 
-use super::ask;
+use super::status_line;
 use crate::sandbox::{Node, Sandbox, TIMEOUT};
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 
-/// A cluster of one node on which Traefik's labels count.
-fn labelled(sandbox: &Sandbox) -> Node<'_> {
+/// A single-node cluster with Traefik labels enabled.
+fn manager_with_labels(sandbox: &Sandbox) -> Node<'_> {
     let node = sandbox.manager("n1");
-    node.rswarm(&["http", "enable"]).done();
+    node.rswarm(&["http", "enable"]).success();
     node
 }
 
@@ -22,12 +22,12 @@ const LABELS: [&str; 4] = [
 ];
 
 #[test]
-fn all_tasks_of_a_labelled_service_answer() {
+fn all_tasks_of_a_labeled_service_get_requests() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let node = labelled(&sandbox);
+    let node = manager_with_labels(&sandbox);
     let create = ["service", "create", "-q", "--name", "web", "--replicas", "3"];
-    node.rswarm(&[&create[..], &LABELS, &["rswarm/demo"]].concat()).done();
-    node.until("all of them answer within 30 requests", |_| {
+    node.rswarm(&[&create[..], &LABELS, &["rswarm/demo"]].concat()).success();
+    node.until("all of them respond within 30 requests", |_| {
         let slots = (0..30).filter_map(|_| {
             let response = sandbox.exchange(80, "GET /", "a.test");
             response.lines().find_map(|line| line.strip_prefix("slot: ")).map(str::to_owned)
@@ -37,18 +37,20 @@ fn all_tasks_of_a_labelled_service_answer() {
 }
 
 #[test]
-fn a_route_whose_middleware_is_missing_answers_503_and_why_names_it() {
+fn a_route_with_a_missing_middleware_returns_503_and_why_names_it() {
     let Some(sandbox) = Sandbox::open() else { return };
-    let node = labelled(&sandbox);
+    let node = manager_with_labels(&sandbox);
     let missing = ["-l", "traefik.http.routers.web.middlewares=auth@file"];
     let create = ["service", "create", "-q", "--name", "web"];
-    node.rswarm(&[&create[..], &LABELS, &missing, &["rswarm/demo"]].concat()).done();
-    node.until("its route is shut", |_| ask(&sandbox, "a.test") == "HTTP/1.1 503 Service Unavailable");
+    node.rswarm(&[&create[..], &LABELS, &missing, &["rswarm/demo"]].concat()).success();
+    node.until("the route is blocked", |_| {
+        status_line(&sandbox, "a.test") == "HTTP/1.1 503 Service Unavailable"
+    });
     node.rswarm(&["http", "why", "http://a.test/"]).rejected(1, &["auth@file"]);
     assert!(node.rswarm(&["status"]).out.contains("auth@file"));
 }
 
-/// A task that becomes an echo after the head of a request.
+/// A server that accepts a WebSocket upgrade and then echoes all bytes.
 const ECHO: &str = r#"
 use IO::Socket::INET;
 $SIG{CHLD} = 'IGNORE';
@@ -63,26 +65,26 @@ while (my $client = $port->accept) {
 "#;
 
 #[test]
-fn a_web_socket_outlives_a_hundred_routes_and_the_daemon() {
+fn a_websocket_survives_route_changes_and_a_daemon_restart() {
     let Some(sandbox) = Sandbox::open() else { return };
     if !Path::new("/usr/bin/perl").exists() {
-        rswarm_testing::skip_optional!("the task is a program for perl");
+        rswarm_testing::skip_optional!("perl is not installed");
         return;
     }
     let mut node = sandbox.manager("n1");
-    let program = sandbox.path("echo.pl");
-    std::fs::write(&program, ECHO).expect("a file");
-    // The image has no programs of its own.
+    let script = sandbox.path("echo.pl");
+    std::fs::write(&script, ECHO).expect("a file");
+    // The image has no Perl interpreter.
     let parts = ["/usr", "/lib", "/lib64"].into_iter().filter(|part| Path::new(part).exists());
     let mut mounts: Vec<String> =
         parts.map(|part| format!("type=bind,readonly,src={part},dst={part}")).collect();
-    mounts.push(format!("type=bind,readonly,src={},dst=/echo.pl", program.display()));
+    mounts.push(format!("type=bind,readonly,src={},dst=/echo.pl", script.display()));
     let mounts = mounts.iter().flat_map(|mount| ["--mount", mount.as_str()]);
     let create =
         ["service", "create", "-q", "--name", "echo", "--http", "a.test", "--entrypoint", "/usr/bin/perl"];
     let create: Vec<&str> = create.into_iter().chain(mounts).chain(["rswarm/demo", "/echo.pl"]).collect();
-    node.rswarm(&create).done();
-    node.rswarm(&["service", "create", "-q", "--name", "other", "rswarm/demo"]).done();
+    node.rswarm(&create).success();
+    node.rswarm(&["service", "create", "-q", "--name", "other", "rswarm/demo"]).success();
 
     let open = || -> std::io::Result<TcpStream> {
         let mut stream = TcpStream::connect("127.0.0.1:80")?;
@@ -96,9 +98,9 @@ fn a_web_socket_outlives_a_hundred_routes_and_the_daemon() {
         while response.read_line(&mut line)? > 2 {}
         if is_open { Ok(stream) } else { Err(std::io::Error::other(line)) }
     };
-    let open = || sandbox.netns.run(open).expect("the namespace is there").ok();
-    node.until("the task answers", |_| open().is_some());
-    let mut stream = open().expect("it has just answered");
+    let open = || sandbox.netns.run(open).expect("the namespace exists").ok();
+    node.until("the task responds", |_| open().is_some());
+    let mut stream = open().expect("it has just responded");
     let mut echo = |after: &str| {
         stream.write_all(b"still there").expect(after);
         let mut echo = [0; 11];
@@ -112,7 +114,7 @@ fn a_web_socket_outlives_a_hundred_routes_and_the_daemon() {
             let hosts = hosts.iter().flat_map(|host| [change, host.as_str()]);
             let update: Vec<&str> =
                 ["service", "update", "-q"].into_iter().chain(hosts).chain(["other"]).collect();
-            node.rswarm(&update).done();
+            node.rswarm(&update).success();
         }
     }
     echo("after changes of routes");

@@ -1,6 +1,6 @@
 //! Routes that protect a site, and reports of what a visitor would get.
 
-use super::ask;
+use super::status_line;
 use crate::sandbox::Sandbox;
 use crate::tls;
 
@@ -10,7 +10,7 @@ const USERS: &str = "ann:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n";
 
 fn write(sandbox: &Sandbox, name: &str, text: &str) -> String {
     std::fs::write(sandbox.path(name), text).expect("a file");
-    sandbox.path(name).to_str().expect("a readable path").to_owned()
+    sandbox.path(name).to_str().expect("a UTF-8 path").to_owned()
 }
 
 #[test]
@@ -29,25 +29,25 @@ fn a_stack_protects_its_routes_with_its_own_secret_config_and_auth_service() {
 secrets: {users: {file: ./users}}
 configs: {page: {content: Back at noon}}
 ";
-    node.rswarm(&["stack", "deploy", "-c", &write(&sandbox, "stack.yaml", file), "shop"]).done();
+    node.rswarm(&["stack", "deploy", "-c", &write(&sandbox, "stack.yaml", file), "shop"]).success();
     let login = || sandbox.exchange(80, "GET /", "a.test\r\nAuthorization: Basic YW5uOnNlY3JldA==");
     node.until("the password is accepted", |_| login().starts_with(OK));
-    assert_eq!(ask(&sandbox, "a.test"), "HTTP/1.1 401 Unauthorized");
+    assert_eq!(status_line(&sandbox, "a.test"), "HTTP/1.1 401 Unauthorized");
     assert!(sandbox.exchange(80, "GET /", "b.test").ends_with("Back at noon"));
-    node.until("the auth service lets requests pass", |_| ask(&sandbox, "c.test") == OK);
+    node.until("the auth service lets requests pass", |_| status_line(&sandbox, "c.test") == OK);
     assert!(sandbox.exchange(80, "GET /", "c.test").contains("x-checked: yes, by auth"));
 
     node.stop();
-    assert_eq!(ask(&sandbox, "a.test"), "HTTP/1.1 401 Unauthorized");
+    assert_eq!(status_line(&sandbox, "a.test"), "HTTP/1.1 401 Unauthorized");
     node.start();
     let other = write(&sandbox, "other", "bob:{SHA}x=\n");
     node.until("the secret is updated", |node| {
         node.rswarm(&["secret", "update", "shop_users", &other]).code == 0
     });
     node.until("the former password is rejected", |_| login().starts_with("HTTP/1.1 401 "));
-    node.rswarm(&["service", "scale", "shop_auth=0"]).done();
+    node.rswarm(&["service", "scale", "shop_auth=0"]).success();
     node.until("nothing passes without the auth service", |_| {
-        ask(&sandbox, "c.test") == "HTTP/1.1 502 Bad Gateway"
+        status_line(&sandbox, "c.test") == "HTTP/1.1 502 Bad Gateway"
     });
     node.rswarm(&["http", "why", "http://c.test"]).rejected(1, &["shop_auth is scaled to 0"]);
 }
@@ -57,16 +57,16 @@ fn container_labels_use_the_images_port_and_are_previewed_before_they_are_publis
     let Some(sandbox) = Sandbox::open() else { return };
     let node = sandbox.manager("n1");
     let rule = "--container-label=traefik.http.routers.web.rule=Host(`a.test`)";
-    node.rswarm(&["service", "create", "-q", "--name", "web", rule, "rswarm/demo"]).done();
+    node.rswarm(&["service", "create", "-q", "--name", "web", rule, "rswarm/demo"]).success();
     let preview = node.rswarm(&["http", "enable", "--dry-run"]);
     assert!(
         preview.out.contains("a.test") && preview.err.contains("without the label traefik.enable=true"),
         "{preview}"
     );
-    node.rswarm(&["http", "enable", "--exposed-by-default=false"]).done();
-    assert_eq!(node.rswarm(&["http", "ls", "-q"]).done(), "");
-    node.rswarm(&["service", "update", "-q", "--label-add", "traefik.enable=true", "web"]).done();
-    node.until("requests reach the exposed port", |_| ask(&sandbox, "a.test") == OK);
+    node.rswarm(&["http", "enable", "--exposed-by-default=false"]).success();
+    assert_eq!(node.rswarm(&["http", "ls", "-q"]).success(), "");
+    node.rswarm(&["service", "update", "-q", "--label-add", "traefik.enable=true", "web"]).success();
+    node.until("requests reach the exposed port", |_| status_line(&sandbox, "a.test") == OK);
 }
 
 #[test]
@@ -91,9 +91,9 @@ fn an_unusable_certificate_is_rejected_and_the_former_one_stays() {
     let [old, new] =
         [(); 2].map(|()| rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a certificate"));
     let good = write(&sandbox, "good", &(old.cert.pem() + &old.signing_key.serialize_pem()));
-    node.rswarm(&["secret", "create", "--label", "rswarm.certificate", "cert", &good]).done();
+    node.rswarm(&["secret", "create", "--label", "rswarm.certificate", "cert", &good]).success();
     node.rswarm(&["service", "create", "-q", "--name", "web", "--http", "https://a.test", "rswarm/demo"])
-        .done();
+        .success();
     let mut future = rcgen::CertificateParams::new(["a.test".to_owned()]).expect("a name");
     future.not_before = rcgen::date_time_ymd(2200, 1, 1);
     let future = future.self_signed(&new.signing_key).expect("a certificate");
@@ -108,14 +108,14 @@ fn an_unusable_certificate_is_rejected_and_the_former_one_stays() {
     node.until("the former one is served", |_| {
         tls::get(&sandbox, &old.cert.pem(), "a.test").is_some_and(|it| it.status == OK)
     });
-    assert!(node.rswarm(&["http", "ls", "--format", "{{.Certificate}}"]).done().starts_with("until "));
+    assert!(node.rswarm(&["http", "ls", "--format", "{{.Certificate}}"]).success().starts_with("until "));
 }
 
 #[test]
 fn private_names_get_certificates_from_the_clusters_ca_which_are_replaced_on_request() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = sandbox.manager("n1");
-    node.rswarm(&["http", "enable"]).done();
+    node.rswarm(&["http", "enable"]).success();
     node.rswarm(&[
         "service",
         "create",
@@ -126,14 +126,14 @@ fn private_names_get_certificates_from_the_clusters_ca_which_are_replaced_on_req
         "https://*.app.internal",
         "rswarm/demo",
     ])
-    .done();
-    let root = node.rswarm(&["http", "ca"]).done();
+    .success();
+    let root = node.rswarm(&["http", "ca"]).success();
     assert!(!root.contains("PRIVATE KEY"));
     let served =
         || tls::get(&sandbox, &root, "a.app.internal").filter(|it| it.status == OK).map(|it| it.certificate);
     node.until("the host has a certificate", |_| served().is_some());
     let first = served();
-    assert!(node.rswarm(&["http", "renew", "a.app.internal"]).done().contains("*.app.internal: issued"));
+    assert!(node.rswarm(&["http", "renew", "a.app.internal"]).success().contains("*.app.internal: issued"));
     node.until("it has another", |_| served().is_some_and(|it| Some(it) != first));
     node.rswarm(&["http", "renew", "b.internal"]).rejected(1, &["no HTTPS route names it"]);
 }

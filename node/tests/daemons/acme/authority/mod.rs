@@ -14,19 +14,20 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 pub use zone::Zone;
 
-/// A running authority. It ends when this is dropped.
+/// A running ACME server, which stops when dropped.
 pub struct AcmeServer {
     acme_server: Arc<authority::AcmeServer>,
     running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
 
 impl AcmeServer {
-    /// Starts an authority in the room's network.
+    /// Starts an ACME server in the sandbox's network.
     pub fn start(sandbox: &Sandbox) -> Self {
         let zone = Zone::of(sandbox);
         let records = zone.clone();
-        let has_record = move |host: &str, response: &str| records.proves(host, response);
-        let acme_server = authority::AcmeServer::new(Ipv4Addr::LOCALHOST, has_record).expect("an authority");
+        let has_record = move |host: &str, response: &str| records.has_challenge_record(host, response);
+        let acme_server =
+            authority::AcmeServer::new(Ipv4Addr::LOCALHOST, has_record).expect("an ACME server");
         let acme_server = Arc::new(acme_server);
         let (stop, stopped) = oneshot::channel();
         let (netns, serving) = (sandbox.netns.clone(), acme_server.clone());
@@ -43,7 +44,7 @@ impl AcmeServer {
                 }
             });
         };
-        let thread = std::thread::spawn(move || netns.run(run).expect("the namespace is there"));
+        let thread = std::thread::spawn(move || netns.run(run).expect("the namespace exists"));
         Self { acme_server, running: Some((stop, thread)) }
     }
 
@@ -52,7 +53,7 @@ impl AcmeServer {
         authority::directory()
     }
 
-    /// The URL of the provider's API: that of Cloudflare.
+    /// The URL of the fake Cloudflare API.
     pub fn cloudflare() -> String {
         cloudflare::url()
     }

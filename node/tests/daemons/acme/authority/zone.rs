@@ -1,4 +1,4 @@
-//! The records in DNS of a test: a directory with a file for each text, which contains the text's name.
+//! A test's DNS zone: a directory with a file per TXT record, named after its value and containing its name.
 
 use super::Sandbox;
 use base64::Engine as _;
@@ -12,7 +12,7 @@ use tokio::net::UdpSocket;
 pub struct Zone(PathBuf);
 
 impl Zone {
-    /// That of a room; it is made if it is not there.
+    /// Opens a sandbox's zone, creating it if needed.
     pub fn of(sandbox: &Sandbox) -> Self {
         let directory = sandbox.path("zone");
         fs::create_dir_all(&directory).expect("a directory");
@@ -21,16 +21,16 @@ impl Zone {
 
     /// Its directory.
     pub fn path(&self) -> &str {
-        self.0.to_str().expect("a readable path")
+        self.0.to_str().expect("a UTF-8 path")
     }
 
-    /// All texts.
-    pub fn texts(&self) -> Vec<String> {
+    /// The values of all TXT records.
+    pub fn txt_values(&self) -> Vec<String> {
         let files = fs::read_dir(&self.0).expect("the directory is there").flatten();
         files.filter_map(|file| file.file_name().into_string().ok()).collect()
     }
 
-    /// The name of a text.
+    /// The name of the record with this value.
     pub fn name(&self, text: &str) -> Option<String> {
         fs::read_to_string(self.0.join(text)).ok().map(|name| name.trim_end_matches(['\n', '.']).to_owned())
     }
@@ -43,8 +43,8 @@ impl Zone {
         fs::remove_file(self.0.join(text)).expect("a record");
     }
 
-    /// Whether the records of a host have the answer in them.
-    pub fn proves(&self, host: &str, response: &str) -> bool {
+    /// Whether a host has the DNS-01 record for this challenge response.
+    pub fn has_challenge_record(&self, host: &str, response: &str) -> bool {
         let text = URL_SAFE_NO_PAD.encode(digest(&SHA256, response.as_bytes()));
         let domain = host.strip_prefix("*.").unwrap_or(host);
         self.name(&text).is_some_and(|name| name == format!("_acme-challenge.{domain}"))
@@ -54,16 +54,16 @@ impl Zone {
 /// Serves the TXT records on port 53, regardless of the queried name.
 pub async fn serve(zone: Zone) {
     let socket = UdpSocket::bind("127.0.0.1:53").await.expect("the port is free");
-    let mut question = [0; 512];
-    while let Ok((length, client)) = socket.recv_from(&mut question).await {
-        let texts = zone.texts();
-        let mut response = question[..length].to_vec();
-        // An answer of the zone's own server, with so many records.
+    let mut query = [0; 512];
+    while let Ok((length, client)) = socket.recv_from(&mut query).await {
+        let texts = zone.txt_values();
+        let mut response = query[..length].to_vec();
+        // Set the flags of an authoritative response, and the record count.
         response[2] = 0x84;
         response[7] = u8::try_from(texts.len()).expect("few records");
         for text in texts {
             let length = u8::try_from(text.len()).expect("a short text");
-            // The name of the question, TXT, the Internet, a minute, and the length of the rest.
+            // A pointer to the queried name, type TXT, class IN, a TTL of 60 seconds, and the data length.
             response.extend([0xc0, 12, 0, 16, 0, 1, 0, 0, 0, 60, 0, length + 1, length]);
             response.extend(text.into_bytes());
         }
