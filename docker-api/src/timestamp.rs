@@ -1,14 +1,14 @@
 //! Parses timestamps in client requests.
 
 use crate::Failure;
-use rswarm_formats::short::parse_moment;
+use rswarm_formats::short::parse_time_ms;
 pub(crate) use rswarm_system::wall_clock::now_ms;
 
 /// A time in milliseconds since the Unix epoch; 0 if the client gives none.
 pub(crate) fn parse_timestamp(text: &str) -> Result<u64, Failure> {
     match text {
         "" | "0" => Ok(0),
-        text => parse_moment(text, now_ms()).map_err(Failure::invalid),
+        text => parse_time_ms(text, now_ms()).map_err(Failure::invalid),
     }
 }
 

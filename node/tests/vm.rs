@@ -14,7 +14,7 @@ mod power;
 #[path = "vm/volumes.rs"]
 mod volumes;
 
-use rswarm_chaos::vm::{self, Kernel, Machine, NEEDED};
+use rswarm_chaos::vm::{self, Kernel, Machine, REQUIRED_MODULES};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -105,7 +105,7 @@ fn machine(command: &[&str]) -> Result<Machine, String> {
         kernel,
         init: test_binary()?,
         programs: vec![(env!("CARGO_BIN_EXE_rswarm").into(), "rswarm".into())],
-        modules: NEEDED.map(str::to_owned).to_vec(),
+        modules: REQUIRED_MODULES.map(str::to_owned).to_vec(),
         command: command.iter().map(|word| (*word).to_owned()).collect(),
         memory_mib: 3072,
         cpus: 2,

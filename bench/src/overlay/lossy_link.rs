@@ -73,7 +73,8 @@ fn forward(endpoints: &[OwnedFd; 2], mut shaper: Shaper, dropped: &PipeReader) -
             for _ in 0..READ_BATCH_MAX {
                 let Ok(length) = rustix::io::read(from, &mut buffer) else { break };
                 let packet = &buffer[..length];
-                let times = shaper.take(packet.get(VNET_HEADER_LEN..).unwrap_or_default(), Instant::now());
+                let times =
+                    shaper.schedule(packet.get(VNET_HEADER_LEN..).unwrap_or_default(), Instant::now());
                 waiting.extend(times.into_iter().map(|due| (due, to, packet.to_vec())));
             }
         }

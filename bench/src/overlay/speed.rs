@@ -105,7 +105,7 @@ impl Testbed {
         let (machines, emulated) = joined_machines(link)?;
         let route = set_up_routing(&machines).context("plain route")?;
         let vxlan = set_up_vxlan(&machines).context("VXLAN")?;
-        let has_tunnel = link.is_whole() && wireguard::is_installed();
+        let has_tunnel = link.is_healthy() && wireguard::is_installed();
         let tunnel = has_tunnel.then(|| Tunnel::build(&machines, underlay_address));
         let (tunnel, tunnel_endpoints) = tunnel.transpose().context("wireguard-go")?.unzip();
 
@@ -158,7 +158,7 @@ impl Testbed {
 /// Two connected machines, and the userspace link between them if a veth pair is not enough.
 fn joined_machines(link: Link) -> Result<([Machine; 2], Option<LossyLink>)> {
     let machines = [Machine::new()?, Machine::new()?];
-    if !link.is_whole() {
+    if !link.is_healthy() {
         let emulated = LossyLink::connect(&machines, [0, 1].map(underlay_address), link)?;
         return Ok((machines, Some(emulated)));
     }
@@ -219,7 +219,7 @@ pub fn run(rounds: usize, interrupted: &AtomicBool) -> Result<Vec<Figure>> {
     let mut scenarios = scenarios::supported()?;
     let own_testbeds = scenarios
         .iter()
-        .map(|scenario| (!scenario.link.is_whole()).then(|| build(scenario.link)).transpose());
+        .map(|scenario| (!scenario.link.is_healthy()).then(|| build(scenario.link)).transpose());
     let own_testbeds = own_testbeds.collect::<Result<Vec<_>>>()?;
     let kinds = testbed.endpoints.len();
     for round in 0..rounds {

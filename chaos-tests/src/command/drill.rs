@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::drill::{self, Drill, Environment, Report, Trials};
-use crate::lab::{self, Caller, Lab, Options};
+use crate::lab::{self, DaemonClient, Lab, Options};
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
 
@@ -279,7 +279,7 @@ impl Run {
         on_report: &mut dyn FnMut(Report) -> Result<()>,
     ) -> Result<()> {
         if self.cluster {
-            let here = Caller::Here { program: own_program()?, socket };
+            let here = DaemonClient::Local { program: own_program()?, socket };
             return drills.iter().try_for_each(|drill| {
                 self.run_trials(drill, &mut |seed, rounds| {
                     let report = run_drill(drill, Environment::Cluster(&here), seed, rounds);

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::lab::{Caller, Disk, Lab, Power, containers_among};
+use crate::lab::{DaemonClient, Disk, Lab, Power, containers_among};
 
 /// The timeout for a read-only command. It is generous because the host may be busy; the drill's load measures
 /// the cluster's latency.
@@ -74,7 +74,7 @@ pub enum Environment<'a> {
     /// On a lab.
     Lab(&'a Lab),
     /// The cluster that this machine belongs to. All commands go to the daemon here.
-    Cluster(&'a Caller),
+    Cluster(&'a DaemonClient),
 }
 
 /// The cluster under test.
@@ -98,9 +98,9 @@ impl<'a> TestCluster<'a> {
     }
 
     /// A client of a node's daemon.
-    pub fn caller(self, node: &str) -> Result<Caller> {
+    pub fn caller(self, node: &str) -> Result<DaemonClient> {
         match self.environment {
-            Environment::Lab(lab) => lab.node(node).caller(),
+            Environment::Lab(lab) => lab.node(node).client(),
             Environment::Cluster(here) => Ok(here.clone()),
         }
     }
@@ -284,7 +284,7 @@ impl TestCluster<'_> {
                 Power::On => {}
             }
             if node.power != Power::Off {
-                lab.set_disk(&node.name, Disk::Well)?;
+                lab.set_disk(&node.name, Disk::Healthy)?;
             }
         }
         Ok(())

@@ -53,7 +53,7 @@ pub fn disk_full(ctx: &mut DrillContext<'_>) -> Result<()> {
     ctx.measure_failures(since, 0.0, 1.0);
     ctx.count_restarts(&[])?;
 
-    cluster.lab()?.set_disk(&leader, Disk::Well)?;
+    cluster.lab()?.set_disk(&leader, Disk::Healthy)?;
     let since = ctx.now();
     ctx.note("disk space is freed");
     ctx.cluster.wait_until(&format!("{leader} recovers"), WAIT_TIMEOUT, || {

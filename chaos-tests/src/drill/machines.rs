@@ -192,7 +192,7 @@ pub fn packet_loss(ctx: &mut DrillContext<'_>) -> Result<()> {
         .iter()
         .flat_map(|from| nodes.iter().filter(move |to| *to != from).map(move |to| (from.clone(), to.clone())))
         .collect();
-    let known = ctx.cluster.lab()?.carried()?;
+    let known = ctx.cluster.lab()?.packet_counters()?;
     let since = ctx.record_fault("every link loses 5% of its packets");
     ctx.cluster.lab()?.links(&pairs, Link { loss: 500, ..Link::default() })?;
     let mut not_ready = 0;
@@ -202,8 +202,9 @@ pub fn packet_loss(ctx: &mut DrillContext<'_>) -> Result<()> {
         }
         thread::sleep(Duration::from_millis(500));
     }
-    let now = ctx.cluster.lab()?.carried()?;
-    let (taken, given) = (now.taken.saturating_sub(known.taken), now.given.saturating_sub(known.given));
+    let now = ctx.cluster.lab()?.packet_counters()?;
+    let (taken, given) =
+        (now.received.saturating_sub(known.received), now.forwarded.saturating_sub(known.forwarded));
     let lost = 100.0 * taken.saturating_sub(given) as f64 / taken.max(1) as f64;
     ctx.measure("packets", taken as f64, "count", None, None);
     ctx.measure("packets_lost", lost, "percent", None, None);

@@ -19,7 +19,7 @@ use super::long_lived_connections::{self, LongLivedConnections};
 use super::requests::{RequestPlan, SourceNetwork, Targets};
 use super::result::{self, Measurement, Report, Sample, TimelineEvent, Verdict, millis};
 use super::{Drill, Load};
-use crate::lab::Caller;
+use crate::lab::DaemonClient;
 
 /// The service that every drill's load goes to, and its port.
 pub const SERVICE: &str = "drill-web";
@@ -90,7 +90,7 @@ pub struct DrillContext<'a> {
 struct LoadTargets {
     published: Targets,
     gateways: Targets,
-    writers: Arc<Mutex<Vec<Caller>>>,
+    writers: Arc<Mutex<Vec<DaemonClient>>>,
     query_managers: Arc<Mutex<Vec<String>>>,
     /// The network of the container from which requests to virtual IPs are made.
     probe: SourceNetwork,
@@ -109,7 +109,7 @@ pub(super) fn run(
 ) -> Report {
     // A missing lab is noticed at the first request.
     let (time_scale, machine) = match environment {
-        Environment::Lab(lab) => (lab.pace().unwrap_or(1), result::machine_of(lab)),
+        Environment::Lab(lab) => (lab.timeout_factor().unwrap_or(1), result::machine_of(lab)),
         Environment::Cluster(_) => (1, format!("a cluster, seen from: {}", result::machine())),
     };
     let mut ctx = DrillContext {
@@ -285,7 +285,7 @@ impl DrillContext<'_> {
     fn start_writes_and_reads(&mut self) -> Result<()> {
         let (cluster, writers) = (self.cluster, self.load_targets.writers.clone());
         let all = cluster.managers()?;
-        let readers = all.iter().map(|node| cluster.caller(node)).collect::<Result<Vec<Caller>>>()?;
+        let readers = all.iter().map(|node| cluster.caller(node)).collect::<Result<Vec<DaemonClient>>>()?;
         let (history, run) = (self.history.clone(), millis(self.drill_start.elapsed()));
         let (timeout, pause) =
             (CALL_TIMEOUT * cluster.time_scale, self.load.write_pause * cluster.time_scale);

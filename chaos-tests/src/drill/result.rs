@@ -220,7 +220,8 @@ pub fn machine_of(lab: &Lab) -> String {
         Some(name) if !own => format!(", nodes run `{}`", name.display()),
         _ => String::new(),
     };
-    let kernel = match (lab.backend().is_ok_and(|backend| backend.is_vm()), lab.pace().unwrap_or(1)) {
+    let kernel = match (lab.backend().is_ok_and(|backend| backend.is_vm()), lab.timeout_factor().unwrap_or(1))
+    {
         (false, _) => String::new(),
         (true, 1) => ", nodes with a kernel of their own".to_owned(),
         (true, time_scale) => {

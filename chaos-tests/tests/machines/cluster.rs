@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 pub use rswarm_chaos::drill::Task;
-use rswarm_chaos::lab::{Lab, Options, Ran, require_root};
+use rswarm_chaos::lab::{CommandOutput, Lab, Options, require_root};
 use rswarm_netoverlay::device::netns::Netns;
 use serde_json::Value;
 
@@ -175,7 +175,7 @@ impl Cluster {
         self.lab.directory().join(node).join("state")
     }
 
-    pub fn rswarm(&self, node: &str, args: &[&str]) -> Result<Ran> {
+    pub fn rswarm(&self, node: &str, args: &[&str]) -> Result<CommandOutput> {
         self.lab.node(node).rswarm(args)
     }
 

@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use std::thread;
 
 use anyhow::{Result, ensure};
-use rswarm_chaos::lab::Ran;
+use rswarm_chaos::lab::CommandOutput;
 
 use crate::cluster::{Cluster, container, demo_field, eventually, get, in_netns, lookup, scenario};
 
 /// Runs `up` on a node for a project with this file.
-fn up(cluster: &Cluster, node: &str, project: &str, text: &str, more: &[&str]) -> Result<Ran> {
+fn up(cluster: &Cluster, node: &str, project: &str, text: &str, more: &[&str]) -> Result<CommandOutput> {
     let file = cluster.state(node).join(format!("{project}-{}.yaml", text.len()));
     fs::write(&file, text)?;
     cluster.rswarm(node, &[&["up", "-p", project, "-f", &file.display().to_string()], more].concat())

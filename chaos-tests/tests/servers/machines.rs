@@ -26,7 +26,7 @@ pub fn options(name: &str) -> Result<Options> {
     let program = std::env::var_os("RSWARM_BINARY").map_or_else(crate::cluster::binary, PathBuf::from);
     let base = Path::new(env!("CARGO_TARGET_TMPDIR")).join("labs");
     Lab::down(&base, name)?;
-    let backend = Backend::Debian { memory_mib: debian::MEMORY };
+    let backend = Backend::Debian { memory_mib: debian::DEFAULT_MEMORY_MIB };
     Ok(Options { name: name.into(), base, backend, ..Options::new(program) })
 }
 

@@ -369,7 +369,9 @@ impl VolumeStore {
     /// container has used.
     pub fn retained_names(&self) -> Result<BTreeSet<String>> {
         let is_kept = |name: &String| match self.record(name) {
-            Ok(record) => record.is_some_and(|record| !record.untried && !record.spec().is_anywhere()),
+            Ok(record) => {
+                record.is_some_and(|record| !record.untried && !record.spec().is_node_independent())
+            }
             // The volume has files, even if its record is damaged.
             Err(_) => true,
         };

@@ -108,7 +108,7 @@ fn all_this_holds_on_another_kernel_with_a_unified_hierarchy(_: &mut Bench) {
         kernel,
         init: std::env::current_exe().unwrap(),
         programs: Vec::new(),
-        modules: rswarm_chaos::vm::NEEDED
+        modules: rswarm_chaos::vm::REQUIRED_MODULES
             .into_iter()
             .chain(keeps_quotas.then_some("quota_v2"))
             .map(str::to_owned)

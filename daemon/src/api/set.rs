@@ -134,7 +134,7 @@ pub(super) fn apply_set_response(
     commit: RequestCommit,
     set: &DeclaredSet,
 ) -> pb::ApplySetResponse {
-    let release = after.releases_of(&set.owner).into_iter().find(|release| commit.has_made(release));
+    let release = after.releases_of(&set.owner).into_iter().find(|release| commit.created_release(release));
     // A rollback leaves some services of its release unchanged.
     let is_left_alone = |name: &String| release.is_some_and(|release| release.unnamed.contains(name));
     let outcomes = object_outcomes(before, after, set)

@@ -64,9 +64,9 @@ impl SessionState {
     pub fn assignment_update(&mut self, state: &State, node: NodeId) -> (Option<Down>, bool) {
         let (is_first, generation) = (self.assignment.is_none(), state.applied_index());
         let mut changes = self.assignment.get_or_insert_default().update(state, node);
-        let ends = is_first && changes.tasks.iter().any(AssignedTask::is_to_end);
+        let ends = is_first && changes.tasks.iter().any(AssignedTask::should_stop);
         if !is_first {
-            let (ending, others) = changes.tasks.into_iter().partition(AssignedTask::is_to_end);
+            let (ending, others) = changes.tasks.into_iter().partition(AssignedTask::should_stop);
             changes.tasks = others;
             self.defer_stops(generation, ending);
         }
@@ -94,7 +94,7 @@ impl SessionState {
     pub fn take_deferred_stops(&mut self) -> Option<Down> {
         let (ending, held) = (self.deferred_stops.pop_front()?, self.assignment.as_ref()?);
         let tasks = ending.tasks.iter().filter_map(|task| held.tasks.get(task));
-        let tasks = tasks.filter(|task| task.is_to_end()).cloned().collect();
+        let tasks = tasks.filter(|task| task.should_stop()).cloned().collect();
         let changes = AssignmentDelta { tasks, ..AssignmentDelta::default() };
         let generation = ending.index;
         let message = || Down::Difference(pb::AssignmentDifference { generation, ..(&changes).into() });

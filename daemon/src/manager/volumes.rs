@@ -25,7 +25,7 @@ pub async fn record_volumes(cluster: &Cluster, node: NodeId, mut reported: watch
             let copies = copies.into_iter().filter_map(|copy| copy.try_into().ok()).collect();
             let names = volumes::record_reported_volumes(&state, node, names.iter().map(String::as_str));
             let changes: Vec<_> =
-                names.into_iter().chain(volumes::note_copies(&state, node, copies)).collect();
+                names.into_iter().chain(volumes::record_reported_copies(&state, node, copies)).collect();
             if changes.is_empty() && is_too_early {
                 let _ = tokio::time::timeout(RETRY_INTERVAL, reported.changed()).await;
             } else if changes.is_empty() {

@@ -1,6 +1,6 @@
 //! Images in Docker's JSON.
 
-use rswarm_formats::short::parse_moment;
+use rswarm_formats::short::parse_time_ms;
 use rswarm_proto::v1 as pb;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
@@ -84,7 +84,7 @@ impl Image {
         let mut rendered: Vec<Json> = steps
             .map(|step| {
                 let is_empty = step["empty_layer"] == true;
-                let created = step["created"].as_str().and_then(|text| parse_moment(text, 0).ok());
+                let created = step["created"].as_str().and_then(|text| parse_time_ms(text, 0).ok());
                 json!({
                     "Id": "<missing>",
                     "Created": created.unwrap_or_default() / 1000,

@@ -122,11 +122,11 @@ fn the_next_leader_resumes_an_order() {
     let Some(sandbox) = Sandbox::open() else { return };
     let acme_server = AcmeServer::start(&sandbox);
     let mut node = acme_manager(&sandbox);
-    acme_server.silence(true);
+    acme_server.stall_authorizations(true);
     serve(&node, "a.test");
-    node.until("the order is placed", |_| acme_server.was_asked());
+    node.until("the order is placed", |_| acme_server.has_authorization_request());
     node.stop();
-    acme_server.silence(false);
+    acme_server.stall_authorizations(false);
     node.start();
     node.until("the host has a certificate", |_| {
         https_status(&sandbox, &acme_server, "a.test") == "HTTP/1.1 200 OK"
@@ -139,12 +139,12 @@ fn an_order_that_the_ca_has_invalidated_is_reported_as_failed() {
     let Some(sandbox) = Sandbox::open() else { return };
     let acme_server = AcmeServer::start(&sandbox);
     let mut node = acme_manager(&sandbox);
-    acme_server.silence(true);
+    acme_server.stall_authorizations(true);
     serve(&node, "a.test");
-    node.until("the order is placed", |_| acme_server.was_asked());
+    node.until("the order is placed", |_| acme_server.has_authorization_request());
     node.stop();
-    acme_server.give_up();
-    acme_server.silence(false);
+    acme_server.invalidate_orders();
+    acme_server.stall_authorizations(false);
     node.start();
     // With other failures, the next attempt would continue with the same order.
     node.until("the failure is shown", |node| node.rswarm(&["status"]).out.contains("validation failed"));
@@ -155,7 +155,7 @@ fn a_rate_limit_is_respected_and_status_shows_the_retry_time() {
     let Some(sandbox) = Sandbox::open() else { return };
     let acme_server = AcmeServer::start(&sandbox);
     let node = acme_manager(&sandbox);
-    acme_server.be_busy(600);
+    acme_server.rate_limit_orders(600);
     serve(&node, "a.test");
     let problems = |node: &Node<'_>| node.rswarm(&["status"]).out;
     node.until("the failure is shown", |node| problems(node).contains("a.test has no certificate"));
@@ -220,9 +220,9 @@ fn a_dns_01_challenge_survives_a_root_rotation_a_restart_and_a_restore() {
     let zone = Zone::of(&sandbox);
     let mut first = acme_manager(&sandbox);
     create_dns_hook_service(&sandbox, &zone, &first);
-    acme_server.silence(true);
+    acme_server.stall_authorizations(true);
     serve(&first, "*.a.test");
-    first.until("the order is placed", |_| acme_server.was_asked());
+    first.until("the order is placed", |_| acme_server.has_authorization_request());
     first.rswarm(&["ca", "--rotate"]).success();
     first.stop();
     first.start();
@@ -239,7 +239,7 @@ fn a_dns_01_challenge_survives_a_root_rotation_a_restart_and_a_restore() {
     let second = sandbox.daemon("n2");
     let address = ["--advertise-addr", "127.0.0.2:2377", "--listen-addr", "127.0.0.2:2377"];
     second.rswarm(&[&["restore", file.as_str()][..], &key, &address].concat()).success();
-    acme_server.silence(false);
+    acme_server.stall_authorizations(false);
     second.until("the host has a certificate", |_| {
         https_status(&sandbox, &acme_server, "x.a.test") == "HTTP/1.1 200 OK"
     });

@@ -399,7 +399,7 @@ fn a_task_that_cannot_run_says_why() {
     let create = ["service", "create", "-q", "--name", "noimage", "--restart-condition", "none", image];
     node.rswarm(&create).rejected(3, &["noimage", "cannot pull", image, "rswarm service logs noimage"]);
     node.rswarm(&["image", "pull", image]).rejected(1, &["cannot pull", image]);
-    node.rswarm(&["image", "pull", "b!d"]).rejected(1, &["b!d", "not an image name"]);
+    node.rswarm(&["image", "pull", "b!d"]).rejected(1, &["b!d", "not a valid image name"]);
     node.rswarm(&["image", "rm", "nosuch"]).rejected(1, &["nosuch", "no image"]);
     let create = ["service", "create", "-q", "--name", "nomount", "--restart-condition", "none", "--mount"];
     let mount = ["type=bind,src=/nonexistent/dir,dst=/x", "rswarm/demo"];

@@ -2,7 +2,7 @@
 
 use crate::power::{self, rswarm};
 use rswarm_chaos::vm::clock;
-use rswarm_formats::short::parse_moment;
+use rswarm_formats::short::parse_time_ms;
 use std::error::Error;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -40,5 +40,5 @@ fn is_past(template: &str) -> Result<bool, Box<dyn Error>> {
     let time = rswarm(&["service", "inspect", "--format", template, "web"])?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     println!("at {now}: {template} is {}", time.trim());
-    Ok(parse_moment(time.trim().trim_matches('"'), 0)? / 1000 <= now)
+    Ok(parse_time_ms(time.trim().trim_matches('"'), 0)? / 1000 <= now)
 }

@@ -5,7 +5,7 @@ mod cloudflare;
 mod zone;
 
 use crate::sandbox::Sandbox;
-use rswarm_bench::authority::{self, PORT};
+use rswarm_bench::acme::{self, PORT};
 use std::net::Ipv4Addr;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub use zone::Zone;
 
 /// A running ACME server, which stops when dropped.
 pub struct AcmeServer {
-    acme_server: Arc<authority::AcmeServer>,
+    acme_server: Arc<acme::AcmeServer>,
     running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
 
@@ -26,8 +26,7 @@ impl AcmeServer {
         let zone = Zone::of(sandbox);
         let records = zone.clone();
         let has_record = move |host: &str, response: &str| records.has_challenge_record(host, response);
-        let acme_server =
-            authority::AcmeServer::new(Ipv4Addr::LOCALHOST, has_record).expect("an ACME server");
+        let acme_server = acme::AcmeServer::new(Ipv4Addr::LOCALHOST, has_record).expect("an ACME server");
         let acme_server = Arc::new(acme_server);
         let (stop, stopped) = oneshot::channel();
         let (netns, serving) = (sandbox.netns.clone(), acme_server.clone());
@@ -50,7 +49,7 @@ impl AcmeServer {
 
     /// The URL of its directory.
     pub fn directory() -> String {
-        authority::directory()
+        acme::directory()
     }
 
     /// The URL of the fake Cloudflare API.
@@ -60,9 +59,9 @@ impl AcmeServer {
 }
 
 impl Deref for AcmeServer {
-    type Target = authority::AcmeServer;
+    type Target = acme::AcmeServer;
 
-    fn deref(&self) -> &authority::AcmeServer {
+    fn deref(&self) -> &acme::AcmeServer {
         &self.acme_server
     }
 }
