@@ -20,13 +20,8 @@ use std::{
 
 use anyhow::{Context, Result, anyhow};
 use rswarm_netoverlay::device::{
-    link::{Links, Route},
+    link::{Links, Route, Rule},
     netns::Netns,
-};
-use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REQUEST, NetlinkMessage};
-use rtnetlink::packet_route::{
-    AddressFamily, RouteNetlinkMessage,
-    rule::{RuleAction, RuleAttribute, RuleMessage},
 };
 
 use super::{
@@ -218,9 +213,9 @@ pub(super) fn apply_routes(
                     links.remove_route(&in_table(via_shaper)).await?;
                 }
             }
-            ensure_rule(&links, &from.name, table, RuleAction::ToTable, Some(table)).await?;
-            let blackhole_priority = BLACKHOLE_BASE + u32::from(from.number);
-            ensure_rule(&links, &from.name, blackhole_priority, RuleAction::Blackhole, None).await?;
+            let rule = Rule { input_link: Some(&from.name), ..Rule::default() };
+            links.ensure_rule(&Rule { priority: table, table: Some(table), ..rule }).await?;
+            links.ensure_rule(&Rule { priority: BLACKHOLE_BASE + u32::from(from.number), ..rule }).await?;
         }
         Ok(())
     })
@@ -273,27 +268,6 @@ async fn set_up_port(links: &Links, name: &str) -> Result<()> {
     links.set_proxy_arp(name)?;
     links.netns().set_sysctls(&[(&format!("net/ipv4/conf/{name}/rp_filter"), "0")])?;
     Ok(links.set_up(name).await?)
-}
-
-/// Adds a rule for the packets that come in at a port.
-async fn ensure_rule(
-    links: &Links,
-    port: &str,
-    priority: u32,
-    action: RuleAction,
-    table: Option<u32>,
-) -> Result<()> {
-    let mut rule = RuleMessage::default();
-    rule.header.family = AddressFamily::Inet;
-    rule.header.action = action;
-    rule.attributes = vec![RuleAttribute::Iifname(port.to_string()), RuleAttribute::Priority(priority)];
-    rule.attributes.extend(table.map(RuleAttribute::Table));
-    let mut message = NetlinkMessage::from(RouteNetlinkMessage::NewRule(rule));
-    message.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
-    match links.request(message, &format!("add a rule for traffic from {port}")).await {
-        Err(error) if error.is_present() => Ok(()),
-        result => Ok(result?),
-    }
 }
 
 /// Sets the switch's global sysctls. Called by the process that holds its namespace.

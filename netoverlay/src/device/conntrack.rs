@@ -73,7 +73,7 @@ pub struct Conntrack {
 impl Conntrack {
     /// Opens connection tracking of `netns`.
     pub fn open(netns: &Netns) -> Result<Self> {
-        Ok(Self { socket: Socket::open(netns)? })
+        Ok(Self { socket: Socket::open(netns, libc::NETLINK_NETFILTER)? })
     }
 
     /// All tracked connections, of IPv4 and IPv6.

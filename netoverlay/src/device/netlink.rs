@@ -1,4 +1,4 @@
-//! Netlink for the netfilter subsystems: writing messages, sending batches, reading dumps.
+//! Netlink for routing and netfilter: writing messages, sending batches, reading dumps.
 //!
 //! Calls are short and blocking; the kernel processes a batch within `sendmsg`.
 
@@ -13,6 +13,8 @@ use super::{Error, Result, netns::Netns};
 
 pub(super) const NLM_F_REQUEST: u16 = 1;
 pub(super) const NLM_F_ACK: u16 = 4;
+pub(super) const NLM_F_REPLACE: u16 = 0x100;
+pub(super) const NLM_F_EXCL: u16 = 0x200;
 pub(super) const NLM_F_DUMP: u16 = 0x300;
 pub(super) const NLM_F_CREATE: u16 = 0x400;
 pub(super) const NLM_F_APPEND: u16 = 0x800;
@@ -32,7 +34,7 @@ const READ_LEN: usize = 64 << 10;
 /// The maximum length of an attribute value.
 const ATTRIBUTE_LEN_MAX: usize = u16::MAX as usize - 4;
 
-/// Writes netfilter messages one after the other.
+/// Writes messages one after the other.
 #[derive(Default)]
 pub(super) struct Writer {
     bytes: Vec<u8>,
@@ -41,7 +43,19 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Appends a message; `label` completes "cannot …" if the kernel rejects it.
+    /// A single request; `label` completes "cannot …" if the kernel rejects it.
+    pub(super) fn request(
+        kind: u16,
+        flags: u16,
+        label: impl fmt::Display,
+        body: impl FnOnce(&mut Self),
+    ) -> Self {
+        let mut writer = Self::default();
+        writer.put_message(kind, flags, label, body);
+        writer
+    }
+
+    /// Appends a netfilter message.
     pub(super) fn message(
         &mut self,
         kind: u16,
@@ -51,6 +65,14 @@ impl Writer {
         label: impl fmt::Display,
         body: impl FnOnce(&mut Self),
     ) {
+        self.put_message(kind, flags, label, |writer| {
+            writer.bytes.extend_from_slice(&[family, 0]);
+            writer.bytes.extend_from_slice(&resource.to_be_bytes());
+            body(writer);
+        });
+    }
+
+    fn put_message(&mut self, kind: u16, flags: u16, label: impl fmt::Display, body: impl FnOnce(&mut Self)) {
         let start = self.bytes.len();
         let sequence = self.labels.len() as u32;
         self.labels.push(label.to_string());
@@ -59,8 +81,6 @@ impl Writer {
         self.bytes.extend_from_slice(&(flags | NLM_F_REQUEST).to_ne_bytes());
         self.bytes.extend_from_slice(&sequence.to_ne_bytes());
         self.bytes.extend_from_slice(&[0; 4]);
-        self.bytes.extend_from_slice(&[family, 0]);
-        self.bytes.extend_from_slice(&resource.to_be_bytes());
         body(self);
         let len = (self.bytes.len() - start) as u32;
         self.bytes[start..start + 4].copy_from_slice(&len.to_ne_bytes());
@@ -74,7 +94,7 @@ impl Writer {
         self.align();
     }
 
-    /// Appends pre-encoded attributes, such as those received from the kernel.
+    /// Appends a fixed header, or attributes that are already encoded.
     pub(super) fn put_raw(&mut self, attributes: &[u8]) {
         self.bytes.extend_from_slice(attributes);
         self.align();
@@ -117,7 +137,7 @@ impl Writer {
     }
 }
 
-/// A netfilter netlink socket inside one namespace.
+/// A netlink socket inside one namespace.
 #[derive(Debug)]
 pub(super) struct Socket {
     fd: OwnedFd,
@@ -127,16 +147,16 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    pub(super) fn open(netns: &Netns) -> Result<Self> {
-        let fd = netns.run(open_socket)?;
-        let fd = fd.map_err(|source| Error::new("open a netfilter netlink socket", netns, source))?;
+    pub(super) fn open(netns: &Netns, protocol: libc::c_int) -> Result<Self> {
+        let fd = netns.run(|| open_socket(protocol))?;
+        let fd = fd.map_err(|source| Error::new("open a netlink socket", netns, source))?;
         Ok(Self { fd, netns: netns.clone(), request_lock: Mutex::new(()) })
     }
 
     /// Sends all messages and reads the responses, which are queued by the time `send` returns. Returns the first
     /// error. At least one message must request an acknowledgment.
     pub(super) fn transact(&self, messages: &Writer) -> Result<()> {
-        let failed = |source| Error::new("communicate with netfilter", &self.netns, source);
+        let failed = |source| Error::new("send a netlink request", &self.netns, source);
         let _guard = self.acquire();
         self.send(&messages.bytes).map_err(failed)?;
         let mut acknowledged = false;
@@ -178,8 +198,13 @@ impl Socket {
         }
     }
 
-    /// Sends one dump request and passes the attributes of each response to `each`.
+    /// Sends one netfilter dump request and passes the attributes of each response to `each`.
     pub(super) fn dump(&self, request: &Writer, mut each: impl FnMut(&[u8])) -> Result<()> {
+        self.query(request, |body| each(body.get(4..).unwrap_or_default()))
+    }
+
+    /// Sends one request, which must ask for a dump or an acknowledgment, and passes each response's body to `each`.
+    pub(super) fn query(&self, request: &Writer, mut each: impl FnMut(&[u8])) -> Result<()> {
         let action = request.labels.first().cloned().unwrap_or_default();
         let failed = |source| Error::new(action.clone(), &self.netns, source);
         let _guard = self.acquire();
@@ -197,7 +222,7 @@ impl Socket {
                         Some((error, _)) => return Err(failed(error)),
                         None => return Ok(()),
                     },
-                    _ => each(message.body.get(4..).unwrap_or_default()),
+                    _ => each(message.body),
                 }
             }
         }
@@ -298,10 +323,10 @@ fn parse_messages(mut bytes: &[u8]) -> impl Iterator<Item = Message<'_>> {
     })
 }
 
-fn open_socket() -> io::Result<OwnedFd> {
+fn open_socket(protocol: libc::c_int) -> io::Result<OwnedFd> {
     let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC;
     // SAFETY: plain system call; its result is checked before it is owned.
-    let fd = unsafe { libc::socket(libc::AF_NETLINK, kind, libc::NETLINK_NETFILTER) };
+    let fd = unsafe { libc::socket(libc::AF_NETLINK, kind, protocol) };
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }

@@ -38,7 +38,7 @@ pub struct Nft {
 impl Nft {
     /// Opens the packet filter of `netns`.
     pub fn open(netns: &Netns) -> Result<Self> {
-        Ok(Self { socket: Socket::open(netns)? })
+        Ok(Self { socket: Socket::open(netns, libc::NETLINK_NETFILTER)? })
     }
 
     /// Creates or replaces each table of the ruleset; other tables are left alone.

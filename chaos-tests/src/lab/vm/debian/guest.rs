@@ -6,10 +6,7 @@ use std::{
     fs::{self, File},
     io::Write,
     net::{Ipv4Addr, TcpListener},
-    os::{
-        fd::AsRawFd,
-        unix::net::{UnixListener, UnixStream},
-    },
+    os::unix::net::{UnixListener, UnixStream},
     process::{Command, ExitCode},
     thread,
 };
@@ -17,10 +14,9 @@ use std::{
 use anyhow::{Context, Result, anyhow, bail};
 use nix::sched::{CloneFlags, unshare};
 use rswarm_netoverlay::device::netns::Netns;
-use rtnetlink::packet_route::link::LinkAttribute;
 
 use super::{
-    network::{AGENT_ADDRESS, AGENT_PREFIX_LEN, set_link},
+    network::{AGENT_ADDRESS, AGENT_PREFIX_LEN},
     run,
 };
 use crate::{
@@ -90,8 +86,7 @@ fn listen() -> Result<TcpListener> {
         Ok((Netns::current()?, listener))
     });
     let (namespace, listener) = isolated.join().map_err(|_| anyhow!("the namespace thread panicked"))??;
-    let target = LinkAttribute::NetNsFd(namespace.as_raw_fd());
-    with_netlink(&Netns::current()?, async |links| set_link(&links, DEVICE, target).await)?;
+    with_netlink(&Netns::current()?, async |links| Ok(links.move_to(DEVICE, &namespace).await?))?;
     with_netlink(&namespace, async |links| {
         links.ensure_address(DEVICE, AGENT_ADDRESS.into(), AGENT_PREFIX_LEN).await?;
         Ok(links.set_up(DEVICE).await?)

@@ -21,13 +21,6 @@ use rswarm_netoverlay::device::{
     link::{Links, Route},
     netns::Netns,
 };
-use rtnetlink::{
-    packet_core::{NLM_F_ACK, NLM_F_REQUEST, NetlinkMessage},
-    packet_route::{
-        RouteNetlinkMessage,
-        link::{LinkAttribute, LinkMessage},
-    },
-};
 
 use super::server;
 use crate::lab::{
@@ -74,7 +67,7 @@ pub(in crate::lab) fn run(arguments: &[OsString]) -> Result<ExitCode> {
     let has_ipv6 = Path::new("/proc/sys/net/ipv6").exists();
     with_netlink(&Netns::current()?, async |links| {
         links.ensure_bridge(BRIDGE).await?;
-        set_link(&links, BRIDGE, LinkAttribute::Address(BRIDGE_MAC.into())).await?;
+        links.set_mac_address(BRIDGE, BRIDGE_MAC).await?;
         links.ensure_address(BRIDGE, PRIVATE_SERVER.into(), 16).await?;
         if has_ipv6 {
             let enable = format!("net/ipv6/conf/{BRIDGE}/disable_ipv6");
@@ -112,16 +105,6 @@ pub(in crate::lab::vm) fn plug(private: &Netns, node: &str) -> Result<[OwnedFd; 
         Ok(links.set_up(node).await?)
     })?;
     Ok([private_tap, agent_tap])
-}
-
-/// Changes one attribute of a link.
-pub(super) async fn set_link(links: &Links, name: &str, attribute: LinkAttribute) -> Result<()> {
-    let mut link = LinkMessage::default();
-    link.header.index = links.get(name).await?.index;
-    link.attributes.push(attribute);
-    let mut message = NetlinkMessage::from(RouteNetlinkMessage::SetLink(link));
-    message.header.flags = NLM_F_REQUEST | NLM_F_ACK;
-    Ok(links.request(message, &format!("change link {name}")).await?)
 }
 
 impl Lab {
