@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, bail};
+use rswarm_formats::compose::{load::parse_yaml, tree};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -34,12 +35,30 @@ impl CdiFile {
     pub fn read(text: &[u8], form: Format) -> Result<Self> {
         match form {
             Format::Json => Ok(serde_json::from_slice(text)?),
-            // The parser limits nesting and repeated references. Its error is reduced to one line, without
-            // the excerpt of the file.
             Format::Yaml => {
-                serde_saphyr::from_slice(text).map_err(|error| anyhow!("{}", error.without_snippet()))
+                let documents =
+                    parse_yaml(text).map_err(|error| anyhow!("line {}: {}", error.line, error.text))?;
+                let [document] = &documents[..] else { bail!("the file contains several YAML documents") };
+                Ok(serde_json::from_value(yaml_to_json(document, ""))?)
             }
         }
+    }
+}
+
+/// Converts the value of `key`. Only two fields are numbers, so that `name: 0` is still a name.
+fn yaml_to_json(node: &tree::Node, key: &str) -> Value {
+    match &node.value {
+        tree::Value::Null => Value::Null,
+        tree::Value::Text { text, .. } => match (key, text.parse::<u32>()) {
+            ("additionalGids" | "timeout", Ok(number)) => number.into(),
+            _ => text.as_str().into(),
+        },
+        tree::Value::List(items) => items.iter().map(|item| yaml_to_json(item, key)).collect(),
+        tree::Value::Map(entries) => entries
+            .iter()
+            .filter(|(_, node)| node.value != tree::Value::Null)
+            .map(|(key, node)| (key.name.as_str(), yaml_to_json(node, &key.name)))
+            .collect(),
     }
 }
 
@@ -154,13 +173,15 @@ containerEdits:
   hooks:
   - hookName: createContainer
     path: /usr/bin/hook
+    timeout: 5
+    env:
     args: [hook, 'create-symlinks', --link, \"a::b\"]
   mounts:
   - hostPath: /usr/lib/x
     containerPath: /usr/lib/x
     options: [ro, nosuid, nodev, bind]
 devices:
-- name: \"0\"
+- name: 0
   containerEdits:
     deviceNodes:
     - {path: /dev/gpu0, hostPath: /dev/null, permissions: rw, major: 195, fileMode: 438}
@@ -179,7 +200,7 @@ devices:
             (file.kind.as_str(), &file.edits.env[..]),
             ("example.com/gpu", &["DRIVER=5".to_owned()][..])
         );
-        assert_eq!(file.edits.hooks.len(), 1);
+        assert_eq!(file.edits.hooks[0].timeout, Some(5));
         assert_eq!(file.edits.mounts[0].options, ["ro", "nosuid", "nodev", "bind"]);
         let [zero, all] = &file.devices[..] else { panic!("there are two") };
         assert_eq!((zero.name.as_str(), all.name.as_str()), ("0", "all"));
@@ -203,7 +224,7 @@ devices:
     }
 
     #[test]
-    fn a_text_that_refers_to_itself_over_and_over_is_refused() {
+    fn exponential_aliases_and_deep_nesting_are_rejected() {
         let mut text = "a0: &a0 [x, x, x, x, x, x, x, x, x]\n".to_owned();
         for level in 1..9 {
             let again = vec![format!("*a{}", level - 1); 9].join(", ");

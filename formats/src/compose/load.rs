@@ -18,6 +18,7 @@ mod yaml;
 
 pub(crate) use dotenv::add_variables;
 pub use dotenv::{parse_dotenv, parse_reporting_unset, parse_with_variables};
+pub use text::SyntaxError;
 pub use write::{write, write_unresolved};
 
 use super::tree::{Location, Node, Value};
@@ -40,6 +41,19 @@ pub fn load(files: &Files, options: &Options) -> LoadResult {
 /// Like [`load`], but without interpolating variables.
 pub fn load_unresolved(files: &Files, options: &Options) -> LoadResult {
     Loader { interpolates: false, ..Loader::new(files) }.load(options)
+}
+
+/// Parses any YAML file into its documents, with the same size limits as a Compose file.
+///
+/// # Errors
+/// If the bytes are not valid YAML, or exceed a limit.
+pub fn parse_yaml(bytes: &[u8]) -> Result<Vec<Node>, SyntaxError> {
+    yaml::parse(
+        &Arc::default(),
+        &text::decode_text(bytes)?,
+        &mut Budget::default(),
+        &mut MergeTags::default(),
+    )
 }
 
 /// The state of a load in progress.

@@ -13,7 +13,7 @@ pub struct SyntaxError {
 }
 
 impl SyntaxError {
-    pub fn new(line: usize, text: impl Into<String>) -> Self {
+    pub(super) fn new(line: usize, text: impl Into<String>) -> Self {
         Self { line, text: text.into() }
     }
 }
