@@ -55,18 +55,18 @@ fn split_zone(text: &str) -> Option<(&str, Option<i32>)> {
     (hours < 24 && minutes < 60).then_some((text[..at].trim_end(), Some(signed)))
 }
 
-/// Parses a date and time more leniently than RFC 3339: padding is optional, and excess days roll into the next month.
+/// Parses a date and time more leniently than RFC 3339: padding and the time are optional.
 fn parse_wall_time(text: &str) -> Option<u64> {
     let (day, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "0"));
     let mut parts = day.split('-');
-    let month = Date::new(parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, 1).ok()?;
-    let month_ms = u64::try_from(month.duration_since(date(1970, 1, 1)).as_millis()).ok()?;
-    let day = parts.next()?.parse::<u64>().ok()?;
+    let day =
+        Date::new(parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?.parse().ok()?)
+            .ok()?;
+    let day_ms = u64::try_from(day.duration_since(date(1970, 1, 1)).as_millis()).ok()?;
     let mut time = time.split(':');
     let (hour, minute) = (time.next()?.parse::<u64>().ok()?, time.next().unwrap_or("0").parse::<u64>().ok()?);
     let millis = u64::try_from(parse_fixed_point(time.next().unwrap_or("0"), 1000)?).ok()?;
-    ((1..=31).contains(&day) && hour < 24 && minute < 60 && millis < 61_000)
-        .then(|| month_ms + (((day - 1) * 24 + hour) * 60 + minute) * 60_000 + millis)
+    (hour < 24 && minute < 60 && millis < 61_000).then(|| day_ms + (hour * 60 + minute) * 60_000 + millis)
 }
 
 #[cfg(test)]
@@ -86,12 +86,13 @@ mod tests {
             assert_eq!(format_go_time(nanos), text.replace('T', " ").replace('Z', " +0000 UTC"));
             assert_eq!(parse_time_ms(text, 0), Ok(nanos / 1_000_000), "{text}");
         }
-        assert_eq!(parse_time_ms("10m", 700_000), Ok(100_000));
-        assert_eq!(parse_time_ms("1795216027.5", 0), Ok(1_795_216_027_500));
-        assert_eq!(parse_time_ms("2026-2-30", 0), parse_time_ms("2026-03-02T00:00:00Z", 0));
-        assert!(parse_time_ms("1969-12-31", 0).is_err());
-        assert!(parse_time_ms("yesterday", 0).is_err());
-        assert!(parse_time_ms("2026-13-01T00:00:00Z", 0).is_err());
+        assert_eq!(parse_moment("10m", 700_000), Ok(100_000));
+        assert_eq!(parse_moment("1795216027.5", 0), Ok(1_795_216_027_500));
+        assert!(parse_moment("2026-02-30", 0).is_err());
+        assert_eq!(parse_moment("2026-3-2", 0), parse_moment("2026-03-02T00:00:00Z", 0));
+        assert!(parse_moment("1969-12-31", 0).is_err());
+        assert!(parse_moment("yesterday", 0).is_err());
+        assert!(parse_moment("2026-13-01T00:00:00Z", 0).is_err());
     }
 
     #[test]
