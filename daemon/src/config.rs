@@ -123,12 +123,16 @@ impl Config {
         let path = flags.config.display().to_string();
         let unusable = || format!("invalid configuration file {path}");
         let docker_port = docker_port(&file).with_context(unusable)?;
-        let socket = socket.or(file.socket);
         let socket_dir = socket.as_deref().and_then(Path::parent).map(Path::to_path_buf);
         let run_dir = flags.run_dir.or(file.run_dir).or(socket_dir).unwrap_or_else(|| "/run/rswarm".into());
+        let socket = socket.unwrap_or_else(|| run_dir.join("rswarm.sock"));
+        let obsolete_keys = [
+            file.trunk_port.map(|_| ("trunk-port", "all container traffic uses UDP")),
+            file.socket.filter(|path| *path != socket).map(|_| ("socket", "use --socket or RSWARM_SOCKET")),
+        ];
         Ok(Self {
             state_dir: flags.state_dir.or(file.state_dir).unwrap_or_else(|| "/var/lib/rswarm".into()),
-            socket: socket.unwrap_or_else(|| run_dir.join("rswarm.sock")),
+            socket,
             run_dir,
             has_own_cgroup_parent: flags.cgroup_parent.is_some() || file.cgroup_parent.is_some(),
             cgroup_parent: cgroup_parent(flags.cgroup_parent.or(file.cgroup_parent))?,
@@ -161,9 +165,11 @@ impl Config {
                 pressure: validate_percent("disk-pressure-threshold", file.disk_pressure_threshold)
                     .with_context(unusable)?,
             },
-            obsolete_key_warnings: Vec::from_iter(file.trunk_port.map(|_| {
-                format!("trunk-port in {path} is obsolete and has no effect: all container traffic uses UDP")
-            })),
+            obsolete_key_warnings: obsolete_keys
+                .iter()
+                .flatten()
+                .map(|(key, hint)| format!("{key} in {path} is obsolete and has no effect: {hint}"))
+                .collect(),
         })
     }
 }
@@ -373,6 +379,7 @@ mod tests {
         let otlp = config("[otlp]\nendpoint = \"http://collector:4318\"").unwrap().otlp;
         assert_eq!(otlp.map(|otlp| otlp.endpoint), Some("http://collector:4318".into()));
         assert_eq!(config("").unwrap().otlp, None, "nothing is sent by default");
+        assert!(config("socket = '/x.sock'").unwrap().obsolete_key_warnings[0].contains("--socket"));
         assert!(config("trunk-port = 2378").unwrap().obsolete_key_warnings[0].contains("obsolete"));
         assert_eq!(config("image-gc-threshold = 70").unwrap().disk_thresholds.image_gc, Some(70));
         assert!(

@@ -53,8 +53,8 @@ table! {
         state_dir: Option<PathBuf> = r#"`"/var/lib/rswarm"`"#,
         /// Directory for runtime files, which need not survive a reboot. `RSWARM_RUN_DIR` overrides it.
         run_dir: Option<PathBuf> = "the directory of the daemon's socket, normally `/run/rswarm`",
-        /// Has no effect on `rswarm daemon`. Set the path of the API socket with `--socket` or `RSWARM_SOCKET`, for the
-        /// daemon and for its clients.
+        /// Obsolete. It is accepted with a warning and has no effect. Set the path of the API socket with `--socket` or
+        /// `RSWARM_SOCKET`, for the daemon and for its clients.
         socket: Option<PathBuf> = "none",
         /// Address for traffic between nodes, as `IP:PORT`, unless `init` or `join` sets another. A wildcard address
         /// listens on both IPv4 and IPv6.
