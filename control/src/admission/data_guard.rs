@@ -64,7 +64,9 @@ fn check_node_removal(state: &State, id: NodeId, policy: DataPolicy) -> Result<V
     if let Some((first, _)) = needed.first().filter(|_| policy == DataPolicy::Protect) {
         let data =
             needed.iter().map(|(volume, services)| format!("{} ({})", volume.describe(), list(services)));
+        let is_down = state.node(id).is_some_and(|node| node.status.is_lost());
         let fix = match first.kind.is_managed() {
+            true if is_down => format!("the data can be moved only after {host} is back; "),
             true => format!("move it with `rswarm node update --availability drain --move-volumes {host}`; "),
             false => String::new(),
         };
