@@ -24,6 +24,8 @@ pub struct Headroom {
     pub examined_nodes: usize,
     /// Number of nodes with tasks that other nodes would take over.
     pub candidate_nodes: usize,
+    /// Number of tasks that would wait for their node instead of being rescheduled, such as those with a volume.
+    pub pinned_tasks: usize,
 }
 
 /// A node whose loss the cluster could not absorb.
@@ -50,8 +52,8 @@ pub struct Shortfall {
     pub reason: String,
 }
 
-/// Checks whether the cluster can currently absorb the loss of any one node. Tasks that are bound to their node, or
-/// whose policy is to wait for it, are ignored because they would not be rescheduled.
+/// Checks whether the cluster can currently absorb the loss of any one node. Tasks whose policy is to wait for
+/// their node are only counted, because they would not be rescheduled.
 pub fn compute_headroom(state: &State, now: Timestamp) -> Headroom {
     headroom_within_budget(state, now, WORK_MAX)
 }
@@ -68,7 +70,10 @@ fn headroom_within_budget(state: &State, now: Timestamp, mut work: usize) -> Hea
     candidates
         .sort_by_key(|(node, tasks)| (Reverse(reserved_share(node, tasks)), Reverse(tasks.len()), node.id));
     let all: usize = state.nodes().map(|node| state.tasks_on(node.id).count()).sum();
-    let mut report = Headroom { candidate_nodes: candidates.len(), ..Headroom::default() };
+    let placed = state.nodes().flat_map(|node| state.tasks_on(node.id));
+    let pinned_tasks =
+        placed.filter(|task| is_replica(state, task) && !is_reschedulable(state, task)).count();
+    let mut report = Headroom { candidate_nodes: candidates.len(), pinned_tasks, ..Headroom::default() };
     for (node, tasks) in candidates {
         let services: BTreeSet<ServiceId> = tasks.iter().map(|task| task.service).collect();
         let Some(left) = work.checked_sub(nodes + all + services.len() * nodes) else { break };
@@ -91,11 +96,12 @@ fn headroom_within_budget(state: &State, now: Timestamp, mut work: usize) -> Hea
 
 /// Whether another node takes over the task if its node is lost.
 fn is_reschedulable(state: &State, task: &Task) -> bool {
-    task.is_live()
-        && task.is_wanted()
-        && task.slot.node().is_none()
-        && state.service(task.service).is_some()
-        && state.node_loss_policy(task) != OnNodeLoss::Wait
+    is_replica(state, task) && state.node_loss_policy(task) != OnNodeLoss::Wait
+}
+
+/// Whether the task is a current task of a replicated service or job.
+fn is_replica(state: &State, task: &Task) -> bool {
+    task.is_live() && task.is_wanted() && task.slot.node().is_none() && state.service(task.service).is_some()
 }
 
 /// The share of a node that these tasks reserve, in millionths: of CPU or memory, whichever is higher.
@@ -183,6 +189,7 @@ mod tests {
                 shortfalls.iter().map(|short| format!("{} of {}: {}", short.tasks, short.name, short.reason));
             lines.push(format!("{hostname}: {}", tasks.collect::<Vec<_>>().join(", ")));
         }
+        lines.extend((report.pinned_tasks > 0).then(|| format!("{} pinned", report.pinned_tasks)));
         lines.join("\n")
     }
 

@@ -9,7 +9,7 @@ const LINES_MAX: usize = 10;
 
 /// A summary in one line; `None` if no task would have to move.
 pub(super) fn format_summary(spare: &pb::Spare) -> Option<String> {
-    let pb::Spare { losses, examined, of } = spare;
+    let pb::Spare { losses, examined, of, pinned_tasks } = spare;
     let all = match (examined, of) {
         (_, 0) => return None,
         (examined, of) if examined < of => {
@@ -18,7 +18,11 @@ pub(super) fn format_summary(spare: &pb::Spare) -> Option<String> {
         _ => "any one node".into(),
     };
     Some(match losses.as_slice() {
-        [] => format!("enough capacity to lose {all}"),
+        [] => match pinned_tasks {
+            0 => format!("enough capacity to lose {all}"),
+            1 => format!("enough capacity to lose {all}, but 1 task would wait for its node"),
+            count => format!("enough capacity to lose {all}, but {count} tasks would wait for their nodes"),
+        },
         [loss] => format!("losing {} would leave tasks unschedulable", loss.hostname),
         [first, .., last] if losses.len() == 2 => {
             format!("losing {} or {} would leave tasks unschedulable", first.hostname, last.hostname)
@@ -69,6 +73,7 @@ pub(super) fn headroom_view(spare: &pb::Spare) -> Value {
         .with("Losses", Value::from(spare.losses.iter().map(loss).collect::<Vec<_>>()))
         .with("Examined", spare.examined)
         .with("Of", spare.of)
+        .with("PinnedTasks", spare.pinned_tasks)
         .into()
 }
 
@@ -87,7 +92,7 @@ mod tests {
             shortfalls: vec![short("db", 1), short("web", 3)],
             ..Default::default()
         };
-        pb::Spare { losses: hosts.iter().map(loss).collect(), examined, of }
+        pb::Spare { losses: hosts.iter().map(loss).collect(), examined, of, pinned_tasks: 0 }
     }
 
     #[test]
@@ -102,6 +107,8 @@ mod tests {
         ] {
             assert_eq!(format_summary(&spare(hosts, examined, of)).as_deref(), output);
         }
+        let pinned = format_summary(&pb::Spare { pinned_tasks: 1, ..spare(&[], 3, 3) });
+        assert!(pinned.is_some_and(|line| line.ends_with("but 1 task would wait for its node")));
         let mut text = String::new();
         write_details(&mut text, &spare(&["n1", "n2", "n3", "n4", "n5", "n6"], 6, 6));
         assert!(text.contains("n1: 3 tasks of web: no suitable node (n3 lacks 200 MiB)"), "{text}");

@@ -150,7 +150,12 @@ impl From<HistoryEntry> for pb::explanation::Past {
 
 impl From<&Headroom> for pb::Spare {
     fn from(spare: &Headroom) -> Self {
-        let Headroom { intolerable_losses: losses, examined_nodes: examined, candidate_nodes: of } = spare;
+        let Headroom {
+            intolerable_losses: losses,
+            examined_nodes: examined,
+            candidate_nodes: of,
+            pinned_tasks,
+        } = spare;
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let short = |short: &Shortfall| pb::spare::Shortfall {
             service: short.name.clone(),
@@ -162,7 +167,12 @@ impl From<&Headroom> for pb::Spare {
             hostname: loss.hostname.clone(),
             shortfalls: loss.shortfalls.iter().map(short).collect(),
         };
-        Self { losses: losses.iter().map(loss).collect(), examined: count(*examined), of: count(*of) }
+        Self {
+            losses: losses.iter().map(loss).collect(),
+            examined: count(*examined),
+            of: count(*of),
+            pinned_tasks: count(*pinned_tasks),
+        }
     }
 }
 
