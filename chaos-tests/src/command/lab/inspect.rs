@@ -110,7 +110,8 @@ pub fn graph(lab: &Lab, out: &mut impl Write) -> Result<()> {
             let format = "{{.Node}} {{.Name}} {{.CurrentState}}";
             let tasks = query(lab, node, &["service", "ps", service, "--no-trunc", "--format", format])?;
             for task in tasks.lines() {
-                let mut fields = task.split(' ');
+                // After a rollback, the running task may be an older one in its slot, which has the prefix `\_`.
+                let mut fields = task.split_whitespace().filter(|field| *field != "\\_");
                 if let (Some(on), Some(name), Some("Running")) = (fields.next(), fields.next(), fields.next())
                 {
                     running_tasks.entry(on.to_owned()).or_default().push(name.to_owned());
