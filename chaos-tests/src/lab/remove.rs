@@ -90,12 +90,8 @@ pub fn traces(directory: &Path, link: Option<&str>) -> BTreeSet<String> {
         traces.extend(mounts.map(|line| format!("mount in {}: {line}", process.pid)));
     }
     let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
-    let prefix = format!("{}-", directory.file_name().unwrap_or_default().display());
-    for hierarchy in entries(Path::new("/sys/fs/cgroup")) {
-        let cgroups = entries(&hierarchy.path().join("rswarm-lab"));
-        let of_lab = cgroups.filter(|group| group.file_name().to_string_lossy().starts_with(&prefix));
-        traces.extend(of_lab.map(|group| format!("cgroup {}", group.path().display())));
-    }
+    let cgroups = super::groups_of(directory).directories().into_iter().filter(|path| path.exists());
+    traces.extend(cgroups.map(|path| format!("cgroup {}", path.display())));
     for entry in entries(Path::new("/sys/class/net")) {
         let number = fs::read_to_string(entry.path().join("ifindex")).ok();
         if number.is_some() && number.as_deref() == link {
