@@ -109,6 +109,8 @@ impl Sandbox {
             let text = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
             text.lines().filter_map(|line| line.parse().ok()).collect::<Vec<i32>>()
         }));
+        found.sort_unstable();
+        found.dedup();
         found
     }
 
