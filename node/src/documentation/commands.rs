@@ -191,7 +191,7 @@ fn without_comment(line: &str) -> (&str, &str) {
 
 /// The tokens of each command in a line, including commands in command substitutions.
 fn commands(line: &str, is_script: bool) -> Vec<Vec<String>> {
-    let mut line = line.replace("cargo run --release --", "rswarm");
+    let mut line = line.replace("cargo rswarm", "rswarm");
     if !is_script {
         line.retain(|c| !"[]".contains(c));
     }
