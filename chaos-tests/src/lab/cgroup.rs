@@ -238,7 +238,7 @@ impl Cgroups {
     }
 
     pub(super) fn directories(&self) -> Vec<PathBuf> {
-        self.hierarchies.roots().map(|root| below(root, &self.path)).collect()
+        self.hierarchies.roots().map(|root| join_under(root, &self.path)).collect()
     }
 
     /// The one directory through which the cgroup is frozen and its processes are counted.

@@ -90,7 +90,7 @@ pub fn traces(directory: &Path, link: Option<&str>) -> BTreeSet<String> {
         traces.extend(mounts.map(|line| format!("mount in {}: {line}", process.pid)));
     }
     let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
-    let cgroups = super::groups_of(directory).directories().into_iter().filter(|path| path.exists());
+    let cgroups = super::cgroups_of(directory).directories().into_iter().filter(|path| path.exists());
     traces.extend(cgroups.map(|path| format!("cgroup {}", path.display())));
     for entry in entries(Path::new("/sys/class/net")) {
         let number = fs::read_to_string(entry.path().join("ifindex")).ok();

@@ -86,13 +86,13 @@ mod tests {
             assert_eq!(format_go_time(nanos), text.replace('T', " ").replace('Z', " +0000 UTC"));
             assert_eq!(parse_time_ms(text, 0), Ok(nanos / 1_000_000), "{text}");
         }
-        assert_eq!(parse_moment("10m", 700_000), Ok(100_000));
-        assert_eq!(parse_moment("1795216027.5", 0), Ok(1_795_216_027_500));
-        assert!(parse_moment("2026-02-30", 0).is_err());
-        assert_eq!(parse_moment("2026-3-2", 0), parse_moment("2026-03-02T00:00:00Z", 0));
-        assert!(parse_moment("1969-12-31", 0).is_err());
-        assert!(parse_moment("yesterday", 0).is_err());
-        assert!(parse_moment("2026-13-01T00:00:00Z", 0).is_err());
+        assert_eq!(parse_time_ms("10m", 700_000), Ok(100_000));
+        assert_eq!(parse_time_ms("1795216027.5", 0), Ok(1_795_216_027_500));
+        assert!(parse_time_ms("2026-02-30", 0).is_err());
+        assert_eq!(parse_time_ms("2026-3-2", 0), parse_time_ms("2026-03-02T00:00:00Z", 0));
+        assert!(parse_time_ms("1969-12-31", 0).is_err());
+        assert!(parse_time_ms("yesterday", 0).is_err());
+        assert!(parse_time_ms("2026-13-01T00:00:00Z", 0).is_err());
     }
 
     #[test]
