@@ -90,7 +90,7 @@ fn run_scenario(
     eprintln!("{name}: passed in {:.1?}", started_at.elapsed());
 }
 
-/// The `rswarm` binary in the Cargo profile of these tests, rebuilt if it is missing or older than its sources.
+/// The `rswarm` binary in the Cargo profile of these tests, which Cargo first brings up to date.
 pub fn binary() -> PathBuf {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| build().unwrap_or_else(|error| panic!("no rswarm to test: {error:#}"))).clone()
@@ -101,7 +101,8 @@ fn build() -> Result<PathBuf> {
     let directory =
         test_binary.parent().and_then(Path::parent).context("the test is not in target/PROFILE/deps")?;
     let binary = directory.join("rswarm");
-    if is_fresh(&binary) {
+    // `.ci/test` has just built it.
+    if std::env::var_os("CI_QUEUE").is_some() {
         return Ok(binary);
     }
     let profile = match directory.file_name().and_then(|name| name.to_str()) {
@@ -113,6 +114,7 @@ fn build() -> Result<PathBuf> {
     let mut build = Command::new(cargo);
     // The whole workspace, as `cargo test` does: a package alone gets other features of its dependencies.
     build.args(["build", "--locked", "--workspace", "--bin", "rswarm", "--profile", profile]);
+    build.args(["--features", "tokio/test-util,rswarm-raft/sim"]);
     build.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     // The variables that cargo sets for a test would cause dependencies that read them to be built again.
     for (name, _) in std::env::vars_os() {
@@ -127,26 +129,6 @@ fn build() -> Result<PathBuf> {
     ensure!(built.success(), "cargo cannot build rswarm");
     ensure!(binary.exists(), "cargo built rswarm, but not as {}", binary.display());
     Ok(binary)
-}
-
-/// Whether the binary is newer than all its sources.
-fn is_fresh(binary: &Path) -> bool {
-    let modified = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.modified());
-    let Ok(built) = modified(binary) else { return false };
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let crates =
-        ["control", "proto", "raft", "netoverlay", "containers", "client", "cli", "node", "chaos-tests"];
-    let mut rest: Vec<PathBuf> = crates.iter().map(|name| workspace.join(name)).collect();
-    rest.extend([workspace.join("Cargo.toml"), workspace.join("Cargo.lock")]);
-    while let Some(path) = rest.pop() {
-        if path.is_dir() {
-            let entries = fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path());
-            rest.extend(entries.filter(|path| !path.ends_with("tests")));
-        } else if modified(&path).is_ok_and(|at| at > built) {
-            return false;
-        }
-    }
-    true
 }
 
 pub struct Cluster {
