@@ -10,7 +10,7 @@ use std::{
         fd::{AsFd, OwnedFd},
         unix::{
             ffi::OsStrExt,
-            fs::{FileTypeExt, MetadataExt},
+            fs::{FileTypeExt, MetadataExt, OpenOptionsExt},
         },
     },
     path::{Component, Path, PathBuf},
@@ -143,7 +143,9 @@ impl Lab {
     }
 
     fn write_archive(&self, temp_path: &Path, manifest: &Manifest, progress: Progress<'_>) -> Result<()> {
-        let file = File::options().write(true).create(true).truncate(true).open(temp_path)?;
+        // The archive holds the nodes' keys, so it must not inherit the mode of a leftover file.
+        let _ = fs::remove_file(temp_path);
+        let file = File::options().write(true).create_new(true).mode(0o600).open(temp_path)?;
         let out = BufWriter::with_capacity(1 << 20, file.try_clone()?);
         let mut encoder = zstd::stream::write::Encoder::new(out, 3)?;
         encoder.include_checksum(true)?;
@@ -154,7 +156,7 @@ impl Lab {
         header.set_mode(0o600);
         archive.append_data(&mut header, MANIFEST, text.as_slice())?;
         for node in &manifest.nodes {
-            progress(&node.name, "is saved");
+            progress(&node.name, "saving");
             let mut writer = ArchiveWriter { archive: &mut archive, seen: BTreeMap::new() };
             writer.append_tree(&self.directory.join(&node.name), Path::new(&node.name))?;
         }
@@ -205,7 +207,7 @@ impl Lab {
             record::create_private_directory(&state)?;
             disks::ensure_mounted(&state, node)?;
         }
-        progress(name, "disks restored");
+        progress(name, "restoring disks");
         if record.internet {
             progress(name, "has Internet access, as when it was saved");
         }

@@ -1153,6 +1153,8 @@ fn a_saved_lab_runs_alongside_the_original() {
             cluster.lab.pause(node)?;
         }
         cluster.lab.save(&file, &mut |_, _| ())?;
+        let mode = std::os::unix::fs::MetadataExt::mode(&file.metadata()?);
+        ensure!(mode & 0o077 == 0, "other users can read the keys in the archive");
         for node in ["n1", "n2", "n3"] {
             cluster.lab.resume(node)?;
         }
