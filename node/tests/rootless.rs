@@ -168,7 +168,7 @@ fn a_rootless_lab_is_reachable_from_the_host() -> Result<()> {
     ensure!(response.starts_with("HTTP/1.1 200") && response.contains("service: web"), "{response}");
 
     let run_lab = |args: &[&str]| user.ok(&[&["lab"], args].concat());
-    ensure!(run_lab(&["ls"])?.contains("whole"), "the lab must be listed");
+    ensure!(run_lab(&["ls"])?.contains("running"), "the lab must be listed");
     let output = run_lab(&["exec", "--name", "mine", "n2", "--", "rswarm", "status"])?;
     ensure!(output.contains("This node   n2"), "{output}");
 

@@ -434,6 +434,10 @@ impl Up {
             text += "\nThis lab has no Internet access. To pull images, create it with --internet.\n";
         }
         text += "\nNext:\n";
+        // `cargo run` sets this variable, and its binary is not on the PATH.
+        if std::env::var_os("CARGO_MANIFEST_DIR").is_some() {
+            text += "  alias rswarm='cargo -q rswarm'\n";
+        }
         let flag = self.lab.flag();
         let demo =
             if self.demo { "service ps web" } else { "service create --name web -p 8080:80 rswarm/demo" };
@@ -510,8 +514,8 @@ fn list(format: OutputFormat, out: &mut impl Write) -> Result<()> {
         let powered_on = lab.nodes.iter().filter(|node| node.power == Power::On).count();
         let state = match () {
             () if !lab.switch => "stopped",
-            () if powered_on == lab.nodes.len() && lab.cuts.is_empty() && lab.links.is_empty() => "whole",
-            () => "hurt",
+            () if powered_on == lab.nodes.len() && lab.cuts.is_empty() && lab.links.is_empty() => "running",
+            () => "degraded",
         };
         let nodes = format!("{powered_on}/{}", lab.nodes.len());
         let network = lab.network.as_deref().unwrap_or("-");
