@@ -111,6 +111,14 @@ impl RequestPlan {
                 }
                 let Some(target) = self.target(index) else { break };
                 if open.get() >= IN_FLIGHT_MAX {
+                    let record = RequestRecord {
+                        at: drill_start.elapsed(),
+                        elapsed: Duration::ZERO,
+                        ok: false,
+                        opened: None,
+                        port: 0,
+                    };
+                    recorder.push(record, Some("not sent: too many requests are in flight"));
                     continue;
                 }
                 open.set(open.get() + 1);
