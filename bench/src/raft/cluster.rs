@@ -235,7 +235,8 @@ fn start_etcd(implementation: Implementation, program: &Path, dir: &Path) -> Res
     }
     let scheme = if secure { "https" } else { "http" };
     let url = |addr: &SocketAddr| format!("{scheme}://{addr}");
-    let (clients, peers) = (free_ports(MEMBERS)?, free_ports(MEMBERS)?);
+    let mut clients = free_ports(2 * MEMBERS)?;
+    let peers = clients.split_off(MEMBERS);
     let all: Vec<String> =
         (1..).zip(&peers).map(|(number, peer)| format!("{}={}", member::node(number), url(peer))).collect();
     let mut members = Vec::new();
