@@ -270,6 +270,9 @@ fn status_view(status: &pb::StatusResponse) -> Result<Value> {
     };
     let nodes: Vec<Value> =
         nodes.iter().map(|node| super::view::node::node_view(node, None, &[], None)).collect();
+    let details =
+        || Value::from(status.problem_details.iter().map(problems::problem_view).collect::<Vec<_>>());
+    // Four values also appear under their names from 0.1.0.
     Ok(Struct::new("status")
         .with("State", state_name(status.state()))
         .with("NodeID", &status.node_id)
@@ -288,13 +291,14 @@ fn status_view(status: &pb::StatusResponse) -> Result<Value> {
         .with("TasksWanted", status.tasks_wanted)
         .with("LocalTasks", status.local_tasks.as_ref().map_or(Value::Nil, local_tasks_view))
         .with("Problems", status.problems.as_slice())
-        .with(
-            "Troubles",
-            Value::from(status.problem_details.iter().map(problems::problem_view).collect::<Vec<_>>()),
-        )
+        .with("ProblemDetails", details())
+        .with("Troubles", details())
+        .with("ProblemCounts", problems::counts_by_kind(status))
         .with("TroubleCounts", problems::counts_by_kind(status))
+        .with("Fixes", status.remedies.as_slice())
         .with("Cures", status.remedies.as_slice())
         .with("Spare", status.spare.as_ref().map_or(Value::Nil, headroom::headroom_view))
+        .with("ClusterEpoch", status.epoch)
         .with("Incarnation", status.epoch)
         .with("Level", status.level)
         .with("LeaderlessSince", optional_time_value(status.leaderless_since_ms))

@@ -55,6 +55,7 @@ pub(super) fn problem_view(problem: &pb::Problem) -> Value {
         .with("Object", &problem.name)
         .with("ObjectType", &problem.of)
         .with("ObjectID", &problem.id)
+        .with("Message", &problem.message)
         .with("Words", &problem.message)
         .with("Since", super::optional_time_value(problem.since_ms))
         .with("Command", &problem.command)
@@ -128,6 +129,7 @@ mod tests {
                 "Object": "loop",
                 "ObjectType": "service",
                 "ObjectID": "",
+                "Message": "0 of 1 task runs; loop.1 has failed 7 times in a row: exited with code 3",
                 "Words": "0 of 1 task runs; loop.1 has failed 7 times in a row: exited with code 3",
                 "Since": "1970-01-01T00:16:40Z",
                 "Command": "rswarm why loop"
