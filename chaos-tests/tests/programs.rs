@@ -50,7 +50,7 @@ fn create(cluster: &Cluster, name: &str, options: &[&str], command: &[&str]) -> 
 fn real_applications_connect_across_nodes_and_their_sessions_survive_daemon_restarts() {
     let files = match package_files(&PACKAGES, &TOOLS).expect("dpkg works on Debian") {
         Ok(files) => files,
-        Err(why) => return rswarm_testing::skip_optional!("{why}"),
+        Err(why) => return rswarm_testing::skip_missing_program!("{why}"),
     };
     scenario("programs", 3, 1, |cluster| {
         let file: &Path = &cluster.state("n1").join("programs.tar");

@@ -68,7 +68,7 @@ fn judged(series: &Json, queries: &Json) -> Option<String> {
             Some(format!("{}\n{}", output.status.success(), String::from_utf8_lossy(&text)))
         }
         Err(error) => {
-            rswarm_testing::skip_optional!("promtool does not run: {error}");
+            rswarm_testing::skip_missing_program!("promtool does not run: {error}");
             None
         }
     }

@@ -136,7 +136,7 @@ impl Visitor {
 /// Creates a sandbox, or reports a skip and returns `None` without root or Chromium.
 fn open_sandbox() -> Option<Sandbox> {
     if let Some(why) = missing() {
-        rswarm_testing::skip_optional!("{why}");
+        rswarm_testing::skip_missing_program!("{why}");
         return None;
     }
     Sandbox::open()

@@ -62,7 +62,7 @@ fn recordings() -> Option<Vec<Recording>> {
         return None;
     };
     if image::busybox().is_none() {
-        rswarm_testing::skip_optional!("busybox is not installed");
+        rswarm_testing::skip_missing_program!("busybox is not installed");
         return None;
     }
     Some(recording::all(&directory))
@@ -100,7 +100,7 @@ fn recorded_requests_get_the_same_responses_as_from_docker() {
 fn the_docker_command_does_what_was_recorded() {
     let Some(recordings) = recordings() else { return };
     if Command::new("docker").arg("--version").output().is_err() {
-        rswarm_testing::skip_optional!("the docker command is not installed");
+        rswarm_testing::skip_missing_program!("the docker command is not installed");
         return;
     }
     let Some(sandbox) = Sandbox::open() else { return };

@@ -32,7 +32,7 @@ fn a_release_installs_into_an_empty_root_with_its_notices_and_sbom() {
     check_notices_and_sbom(&root.join("usr/local"), &release);
 
     if Command::new("dpkg").arg("--version").output().is_err() {
-        return rswarm_testing::skip_optional!("dpkg is not installed");
+        return rswarm_testing::skip_missing_program!("dpkg is not installed");
     }
     let root = scratch.path().join("deb");
     for directory in ["var/lib/dpkg/updates", "var/lib/dpkg/info"] {

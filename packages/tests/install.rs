@@ -143,7 +143,7 @@ fn it_does_not_shadow_the_debian_package() {
 #[test]
 fn it_downloads_from_a_url_and_a_corrupt_upgrade_keeps_the_installed_version() {
     if ["curl", "wget"].iter().all(|client| Command::new(client).arg("--version").output().is_err()) {
-        return rswarm_testing::skip_optional!("curl is not installed");
+        return rswarm_testing::skip_missing_program!("curl is not installed");
     }
     let fixture = Fixture::new();
     let url = fixture.serve();

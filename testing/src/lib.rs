@@ -1,8 +1,9 @@
 //! Reports tests that cannot run on this machine. Rust's test harness counts a test that returns early as passed and
 //! hides its output, so a skip is written past the harness, where `.ci/test` counts it.
 //!
-//! `RSWARM_ALLOW_SKIPS` turns skips into failures: `none` allows no skip, and `optional` only those of
-//! [`skip_optional!`]. Without the variable, any test may be skipped.
+//! `RSWARM_ALLOW_SKIPS` turns skips into failures: `none` allows no skip, `environment` only those of
+//! [`skip_optional!`], and `optional` also those of [`skip_missing_program!`].
+//! Without the variable, any test may be skipped.
 
 use std::fmt::Arguments;
 use std::io::Write as _;
@@ -13,8 +14,14 @@ macro_rules! skip {
     ($($reason:tt)+) => { $crate::report_skip($crate::Prerequisite::Required, format_args!($($reason)+)) };
 }
 
-/// Reports that the test lacks something that `.ci/run` does not provide: a third-party program, third-party files or
-/// a particular kernel configuration. The caller then returns.
+/// Reports that the test lacks a third-party program, which `.ci/full` must have. The caller then returns.
+#[macro_export]
+macro_rules! skip_missing_program {
+    ($($reason:tt)+) => { $crate::report_skip($crate::Prerequisite::Program, format_args!($($reason)+)) };
+}
+
+/// Reports that the test lacks something that CI does not provide, such as third-party files or a particular kernel.
+/// The caller then returns.
 #[macro_export]
 macro_rules! skip_optional {
     ($($reason:tt)+) => { $crate::report_skip($crate::Prerequisite::Optional, format_args!($($reason)+)) };
@@ -25,6 +32,8 @@ macro_rules! skip_optional {
 pub enum Prerequisite {
     /// See [`skip!`].
     Required,
+    /// See [`skip_missing_program!`].
+    Program,
     /// See [`skip_optional!`].
     Optional,
 }
@@ -43,23 +52,29 @@ pub fn report_skip(missing: Prerequisite, reason: Arguments<'_>) {
 }
 
 fn is_allowed(missing: Prerequisite, setting: Option<&str>) -> bool {
-    setting.is_none_or(|setting| setting == "optional" && missing == Prerequisite::Optional)
+    match setting {
+        None => true,
+        Some("optional") => missing != Prerequisite::Required,
+        Some("environment") => missing == Prerequisite::Optional,
+        Some(_) => false,
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Prerequisite::{Optional, Required};
+    use super::Prerequisite::{Optional, Program, Required};
     use super::is_allowed;
 
     #[test]
     fn the_setting_decides_which_skips_fail() {
-        for (setting, required, optional) in [
-            (None, true, true),
-            (Some("optional"), false, true),
-            (Some("none"), false, false),
-            (Some("misspelled"), false, false),
+        for (setting, allowed) in [
+            (None, [true, true, true]),
+            (Some("optional"), [false, true, true]),
+            (Some("environment"), [false, false, true]),
+            (Some("none"), [false, false, false]),
+            (Some("misspelled"), [false, false, false]),
         ] {
-            assert_eq!((is_allowed(Required, setting), is_allowed(Optional, setting)), (required, optional));
+            assert_eq!([Required, Program, Optional].map(|missing| is_allowed(missing, setting)), allowed);
         }
     }
 }

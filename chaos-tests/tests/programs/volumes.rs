@@ -85,7 +85,7 @@ fn sql(cluster: &Cluster, query: &str) -> Result<String> {
 fn with_shop(name: &str, test: impl FnOnce(&Shop<'_>) -> Result<()>) {
     let files = match package_files(&PACKAGES, &["/usr/bin/dash"]).expect("dpkg works on Debian") {
         Ok(files) => files,
-        Err(why) => return rswarm_testing::skip_optional!("{why}"),
+        Err(why) => return rswarm_testing::skip_missing_program!("{why}"),
     };
     scenario(name, 3, 1, |cluster| {
         let (shop, file) = (Shop { cluster, rows: Cell::new(0) }, cluster.state("n1").join("postgres.tar"));

@@ -25,7 +25,7 @@ pub fn installed(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path).map(|at| at.join(name)).find(|at| at.is_file());
     if found.is_none() {
-        rswarm_testing::skip_optional!("{name} is not installed");
+        rswarm_testing::skip_missing_program!("{name} is not installed");
     }
     found
 }

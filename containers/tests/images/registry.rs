@@ -453,7 +453,7 @@ fn a_saved_image_is_the_same_when_it_is_loaded() {
 fn archives_are_exchanged_with_skopeo() {
     let skopeo = |words: &[&str]| Command::new("skopeo").args(words).stdout(Stdio::null()).output();
     if skopeo(&["--version"]).is_err() {
-        rswarm_testing::skip_optional!("archives_are_exchanged_with_skopeo needs the program skopeo");
+        rswarm_testing::skip_missing_program!("archives_are_exchanged_with_skopeo needs the program skopeo");
         return;
     }
     let directory = tempfile::tempdir().unwrap();

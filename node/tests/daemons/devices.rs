@@ -102,7 +102,7 @@ fn a_cdi_device_reaches_the_container_with_runc() {
     let Some(sandbox) = Sandbox::open() else { return };
     let path = std::env::var_os("PATH").unwrap_or_default();
     let Some(runc) = std::env::split_paths(&path).map(|at| at.join("runc")).find(|at| at.is_file()) else {
-        rswarm_testing::skip_optional!("runc is not installed");
+        rswarm_testing::skip_missing_program!("runc is not installed");
         return;
     };
     let node = node(&sandbox, &format!("runtime = {runc:?}"));

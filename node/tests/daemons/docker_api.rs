@@ -346,7 +346,7 @@ impl Docker<'_, '_> {
     fn is_installed() -> bool {
         let is_installed = Command::new("docker").arg("--version").output().is_ok();
         if !is_installed {
-            rswarm_testing::skip_optional!("the docker command is not installed");
+            rswarm_testing::skip_missing_program!("the docker command is not installed");
         }
         is_installed
     }

@@ -58,7 +58,7 @@ fn lint_metrics(metrics: &str) -> String {
     let mut command = Command::new("promtool");
     command.args(["check", "metrics"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let Ok(mut promtool) = command.spawn() else {
-        rswarm_testing::skip_optional!("promtool is not installed");
+        rswarm_testing::skip_missing_program!("promtool is not installed");
         return String::new();
     };
     let mut input = promtool.stdin.take().expect("an input");
@@ -73,7 +73,7 @@ fn prometheus() -> Option<String> {
     let found = Command::new("sh").args(["-c", "command -v prometheus"]).output().ok()?;
     let path = String::from_utf8(found.stdout).ok()?.trim().to_owned();
     if path.is_empty() {
-        rswarm_testing::skip_optional!("prometheus is not installed");
+        rswarm_testing::skip_missing_program!("prometheus is not installed");
         return None;
     }
     Some(path)

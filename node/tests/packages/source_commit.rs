@@ -19,7 +19,7 @@ fn git(directory: &Path, args: &[&str]) -> String {
 #[test]
 fn checkouts_and_archives_have_a_commit_and_other_trees_have_none() {
     if Command::new("git").arg("--version").output().is_err() {
-        return rswarm_testing::skip_optional!("git is not installed");
+        return rswarm_testing::skip_missing_program!("git is not installed");
     }
     let repository = tempfile::tempdir().unwrap();
     let root = repository.path();

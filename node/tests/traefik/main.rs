@@ -14,7 +14,7 @@ fn traefik() -> Option<String> {
     let found = Command::new("sh").args(["-c", "command -v traefik"]).output().ok()?;
     let path = String::from_utf8(found.stdout).ok()?.trim().to_owned();
     if path.is_empty() {
-        rswarm_testing::skip_optional!("traefik is not installed");
+        rswarm_testing::skip_missing_program!("traefik is not installed");
         return None;
     }
     Some(path)

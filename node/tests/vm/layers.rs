@@ -12,7 +12,7 @@ pub fn on_xfs() -> Result<(), String> {
     let scratch = tempfile::tempdir().map_err(|error| error.to_string())?;
     let disk = scratch.path().join("disk");
     if !rswarm_chaos::vm::disk::format_xfs(&disk, 2 << 30).map_err(super::format_error)? {
-        rswarm_testing::skip_optional!("mkfs.xfs is not installed (Debian's package is xfsprogs)");
+        rswarm_testing::skip_missing_program!("mkfs.xfs is not installed (Debian's package is xfsprogs)");
         return Ok(());
     }
     let mut machine = super::machine(&["/bin/story", GUEST_COMMAND])?;

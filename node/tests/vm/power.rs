@@ -29,7 +29,7 @@ pub fn cut() -> Result<(), String> {
     let scratch = tempfile::tempdir().map_err(|error| error.to_string())?;
     let disk = scratch.path().join("disk");
     if !rswarm_chaos::vm::disk::format(&disk, 1 << 30, false).map_err(super::format_error)? {
-        rswarm_testing::skip_optional!("mke2fs is not installed (Debian's package is e2fsprogs)");
+        rswarm_testing::skip_missing_program!("mke2fs is not installed (Debian's package is e2fsprogs)");
         return Ok(());
     }
     let mut machine = super::machine(&["/bin/story", GUEST_COMMAND])?;

@@ -9,7 +9,7 @@ use tokio::process::Command;
 async fn output(program: &str, arguments: &[&str]) -> Option<String> {
     let ran = soon(Command::new(program).args(arguments).kill_on_drop(true).output()).await;
     let Ok(output) = ran else {
-        rswarm_testing::skip_optional!("{program} is not installed");
+        rswarm_testing::skip_missing_program!("{program} is not installed");
         return None;
     };
     let report = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -98,7 +98,7 @@ fn with_firewall_tools<F: Future<Output = ()>>(body: impl FnOnce(Links) -> F + S
     if ["nft", "iptables-nft", "iptables-legacy"].into_iter().all(has) {
         on_a_host(body);
     } else {
-        rswarm_testing::skip_optional!("needs nft and iptables");
+        rswarm_testing::skip_missing_program!("needs nft and iptables");
     }
 }
 

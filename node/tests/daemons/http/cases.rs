@@ -68,7 +68,7 @@ while (my $client = $port->accept) {
 fn a_websocket_survives_route_changes_and_a_daemon_restart() {
     let Some(sandbox) = Sandbox::open() else { return };
     if !Path::new("/usr/bin/perl").exists() {
-        rswarm_testing::skip_optional!("perl is not installed");
+        rswarm_testing::skip_missing_program!("perl is not installed");
         return;
     }
     let mut node = sandbox.manager("n1");
