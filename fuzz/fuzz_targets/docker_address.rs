@@ -1,4 +1,4 @@
-//! The address of a request to Docker's API.
+//! The URL of a request to Docker's API.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| rswarm_docker_api::fuzz::address(bytes));

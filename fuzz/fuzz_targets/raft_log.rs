@@ -2,7 +2,7 @@
 #![no_main]
 
 fn run(bytes: &[u8]) {
-    thread_local!(static DIR: tempfile::TempDir = tempfile::tempdir_in("/dev/shm").expect("room"));
+    thread_local!(static DIR: tempfile::TempDir = tempfile::tempdir_in("/dev/shm").expect("a temp dir"));
     DIR.with(|dir| rswarm_raft::fuzz::log(dir.path(), bytes));
 }
 
