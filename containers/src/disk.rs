@@ -11,9 +11,9 @@ pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<()> {
     replace(path, bytes, true, |_| ())
 }
 
-/// Like [`write_atomically`]; `reach` is called after each step, so that tests can crash the process there.
-pub fn write_with_failpoints(path: &Path, bytes: &[u8], reach: impl Fn(&str)) -> Result<()> {
-    replace(path, bytes, true, reach)
+/// Like [`write_atomically`]; `failpoint` is called after each step, so that tests can crash the process there.
+pub fn write_with_failpoints(path: &Path, bytes: &[u8], failpoint: impl Fn(&str)) -> Result<()> {
+    replace(path, bytes, true, failpoint)
 }
 
 /// Replaces a file without syncing. A power failure may leave the old file, an empty one or none.
@@ -21,26 +21,26 @@ pub fn write_without_sync(path: &Path, bytes: &[u8]) -> Result<()> {
     replace(path, bytes, false, |_| ())
 }
 
-fn replace(path: &Path, bytes: &[u8], durably: bool, reach: impl Fn(&str)) -> Result<()> {
+fn replace(path: &Path, bytes: &[u8], durably: bool, failpoint: impl Fn(&str)) -> Result<()> {
     let dir = path.parent().context("a file has a directory")?;
     let tmp = path.with_extension("tmp");
     let write = || -> std::io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let mut file =
             fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&tmp)?;
-        reach("opened");
+        failpoint("opened");
         file.write_all(bytes)?;
-        reach("written");
+        failpoint("written");
         if durably {
             file.sync_all()?;
         }
-        reach("synced");
+        failpoint("synced");
         fs::rename(&tmp, path)?;
-        reach("named");
+        failpoint("named");
         if durably {
             fs::File::open(dir)?.sync_all()?;
         }
-        reach("durable");
+        failpoint("durable");
         Ok(())
     };
     write()

@@ -25,7 +25,7 @@ pub const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of symbolic links in a path, as in the kernel.
 const LINKS_MAX: usize = 40;
 
-/// The permits for threads, by file system.
+/// The semaphore that limits the threads of each file system.
 static SEMAPHORES_BY_FS: Mutex<BTreeMap<String, Weak<Semaphore>>> = Mutex::new(BTreeMap::new());
 /// The unresponsive paths, with the number of callers that wait for each.
 static STALLED_PATHS: Mutex<BTreeMap<String, usize>> = Mutex::new(BTreeMap::new());

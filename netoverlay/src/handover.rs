@@ -36,7 +36,7 @@ impl Handover {
     }
 
     /// Hands `socket` over to the next overlay if the current overlay is shutting down.
-    pub fn leave(&self, what: String, socket: &impl AsFd) {
+    pub fn hand_over(&self, what: String, socket: &impl AsFd) {
         if !self.stop.is_cancelled() {
             return;
         }

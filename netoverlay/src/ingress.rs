@@ -238,7 +238,7 @@ impl Ingress {
                         self.accept_clients(&listener, port, stop.clone())
                     })
                     .await;
-                    self.handover.leave(left, &listener);
+                    self.handover.hand_over(left, &listener);
                 });
             }
             Protocol::Udp => {
@@ -249,7 +249,7 @@ impl Ingress {
                         self.accept_datagrams(&udp_socket, port, stop.clone())
                     })
                     .await;
-                    self.handover.leave(left, &*udp_socket);
+                    self.handover.hand_over(left, &*udp_socket);
                 });
             }
         }
@@ -294,8 +294,8 @@ impl Ingress {
 
     async fn serve_peer(&self, peer: &NodeId, mut stream: Stream) {
         let request = match timeout(HEADER_TIMEOUT, StreamHeader::read(&mut stream.receiver)).await {
-            Ok(Some(StreamHeader::Reach(request))) => request,
-            Ok(Some(StreamHeader::Ended(network, address))) => {
+            Ok(Some(StreamHeader::Connect(request))) => request,
+            Ok(Some(StreamHeader::TaskExited(network, address))) => {
                 // The receiver is gone only while the overlay stops.
                 let _ = self.exit_reports.send((peer.clone(), network, address)).await;
                 let _ = stream.sender.finish().await;

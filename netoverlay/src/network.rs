@@ -62,7 +62,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Spec {
     /// Where the namespace is pinned; a path of its own for each network and node.
     pub netns_path: PathBuf,
-    /// The network's addresses.
+    /// The address of the network's subnet.
     pub subnet: Ipv4Addr,
     /// The length of the subnet's prefix, in bits.
     pub prefix_len: u8,
@@ -109,7 +109,7 @@ pub struct Attachment {
     pub default_route: bool,
 }
 
-/// The services of a network, as a whole.
+/// The complete service configuration of a network: virtual IPs, access rules and gateway ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backends {
     /// The complete list of virtual IPs. Any virtual IP not listed is removed.
@@ -266,7 +266,7 @@ impl Network {
         let there = sandbox.links();
         let created = self.links.ensure_veth(&near, self.spec.mtu, far, there).await?;
         self.links.set_proxy_arp(&near)?;
-        // Strict: the route back to the source must lead through this link.
+        // Strict reverse path filtering: the route back to the source must lead through this link.
         self.netns.set_sysctls(&[(&format!("net/ipv4/conf/{near}/rp_filter"), "1")])?;
         self.links.set_up(&near).await?;
         let address = IpAddr::V4(attachment.address);

@@ -151,7 +151,7 @@ pub enum Error {
     /// The kernel rejected a change.
     #[error("cannot configure the overlay in the kernel")]
     Device(#[from] device::Error),
-    /// A file or socket failed.
+    /// An operation on a file or socket failed.
     #[error("cannot {what}")]
     Io {
         /// The attempted action.

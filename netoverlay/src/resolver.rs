@@ -102,8 +102,8 @@ impl Resolver {
                 () = serving.clone().serve_connections(&tcp) => {}
             }
             let handover = &serving.resolver.handover;
-            handover.leave(left.0, &*udp);
-            handover.leave(left.1, &tcp);
+            handover.hand_over(left.0, &*udp);
+            handover.hand_over(left.1, &tcp);
         });
         Ok(())
     }

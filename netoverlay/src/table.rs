@@ -186,7 +186,7 @@ pub enum Access {
     /// Every task of the network.
     #[default]
     Open,
-    /// Only these.
+    /// Only the services that these rules allow.
     Only(Vec<AllowRule>),
 }
 
@@ -324,7 +324,7 @@ pub enum InvalidTable {
     /// A table older than the current one.
     #[error("table {given} is older than the current table {current}")]
     Stale {
-        /// Its generation.
+        /// The generation of the rejected table.
         given: u64,
         /// The current generation.
         current: u64,
@@ -391,7 +391,7 @@ impl Table {
         self.endpoints.iter().find(is_its).map(|endpoint| endpoint.address)
     }
 
-    /// The network of that number.
+    /// Looks up a network by ID.
     pub fn network(&self, id: NetworkId) -> Option<&Network> {
         self.networks.iter().find(|network| network.id == id)
     }

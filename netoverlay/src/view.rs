@@ -24,7 +24,7 @@ impl View {
         Self { names: Arc::new(NameTable::new(&table)), table: Arc::new(table), suspects: Arc::default() }
     }
 
-    /// The published port of that number.
+    /// Looks up a published port by protocol and binding.
     pub fn port(&self, protocol: Protocol, port: Binding) -> Option<&PublishedPort> {
         self.table
             .ports

@@ -356,7 +356,7 @@ async fn handle(
         "/cpu" => match number("seconds", 1) {
             Ok(seconds) => {
                 let until = Duration::from_secs(seconds.min(24 * 3600));
-                // On its own thread, so that requests are still served.
+                // The work runs on its own thread, so that requests are still served.
                 std::thread::spawn(move || {
                     let start = Instant::now();
                     while start.elapsed() < until {

@@ -159,7 +159,7 @@ pub struct IdMapping {
 #[derive(Deserialize)]
 pub struct DeviceNode {
     pub path: String,
-    /// `c` or `b`.
+    /// The device type: `c` (character) or `b` (block).
     #[serde(rename = "type")]
     pub kind: String,
     pub major: u32,

@@ -91,11 +91,11 @@ fn filesystem_magic(path: &Path) -> Option<i64> {
 /// The resource limits of a container; `None` means unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Billionths of one CPU.
+    /// The CPU limit, in billionths of one CPU.
     pub nano_cpus: Option<u64>,
-    /// Memory, in bytes.
+    /// The memory limit, in bytes.
     pub memory_bytes: Option<u64>,
-    /// Processes and threads.
+    /// The maximum number of processes and threads.
     pub pids: Option<u64>,
     /// Swap space in addition to the memory limit, in bytes. `u64::MAX` means unlimited.
     #[serde(default)]
@@ -118,9 +118,9 @@ pub struct IoLimit {
     pub major: u32,
     /// The device's minor number.
     pub minor: u32,
-    /// `None` means unlimited.
+    /// The read limit; `None` means unlimited.
     pub read_bps: Option<u64>,
-    /// `None` means unlimited.
+    /// The write limit; `None` means unlimited.
     pub write_bps: Option<u64>,
 }
 
@@ -129,9 +129,9 @@ pub struct IoLimit {
 pub struct DeviceRule {
     /// `true` for block devices, `false` for character devices.
     pub is_block: bool,
-    /// `None` matches any.
+    /// The major number; `None` matches any.
     pub major: Option<u32>,
-    /// `None` matches any.
+    /// The minor number; `None` matches any.
     pub minor: Option<u32>,
     /// Any combination of `r` (read), `w` (write) and `m` (mknod).
     pub access: String,

@@ -73,12 +73,12 @@ impl CgroupQueue {
     }
 
     /// Starts the next operation. If that fails, returns its client and the error.
-    pub fn begin(&mut self, cgroup: &Cgroup) -> Option<(RawFd, io::Error)> {
+    pub fn start_next(&mut self, cgroup: &Cgroup) -> Option<(RawFd, io::Error)> {
         if self.current.is_some() {
             return None;
         }
         let (client, task) = self.waiting.pop_front()?;
-        match begin(&task, cgroup) {
+        match spawn_operation(&task, cgroup) {
             Ok(report) => {
                 self.current = Some(RunningOperation { client: Some(client), completion_fd: report })
             }
@@ -96,7 +96,7 @@ impl CgroupQueue {
     }
 }
 
-fn begin(task: &CgroupOperation, cgroup: &Cgroup) -> io::Result<OwnedFd> {
+fn spawn_operation(task: &CgroupOperation, cgroup: &Cgroup) -> io::Result<OwnedFd> {
     let failed = |failure: sys::StartFailure| io::Error::other(failure.message);
     let (report, child_report) = sys::message_pair().map_err(failed)?;
     match sys::clone_process(0, None).map_err(failed)? {

@@ -40,7 +40,7 @@ pub struct ExecTable {
 
 struct ExecSession {
     client: Option<RawFd>,
-    /// Set once the process is running.
+    /// The process's pidfd, set once it is running.
     pidfd: Option<OwnedFd>,
     deadline: Option<Instant>,
     timed_out: bool,
@@ -115,7 +115,7 @@ impl ExecTable {
 
     /// Starts an exec process in the container whose main process is `target`. The reply follows once the process
     /// is running or has failed.
-    pub fn begin(
+    pub fn start_exec(
         &mut self,
         (bundle, users): (&Bundle, Option<&UserNamespace>),
         target: &OwnedFd,

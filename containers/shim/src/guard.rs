@@ -11,14 +11,14 @@ use crate::sys::{self, Child, ForkResult, Result};
 /// Kills the container when the shim exits, unless the guard is dropped first.
 pub struct KillGuard {
     child: Child,
-    /// Closed when the shim exits for any reason.
+    /// A descriptor that closes when the shim exits for any reason, which triggers the guard.
     _hold: OwnedFd,
 }
 
 impl KillGuard {
     /// Starts the guard process for a container. It inherits the shim's stdin, which is the lock file, so the lock
     /// stays held until the container is dead.
-    pub fn begin(container: &Child, cgroup: Option<&Cgroup>) -> Result<Self> {
+    pub fn spawn(container: &Child, cgroup: Option<&Cgroup>) -> Result<Self> {
         let (held, hold) = sys::pipe()?;
         match sys::clone_process(0, None)? {
             ForkResult::Child => {

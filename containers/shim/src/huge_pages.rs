@@ -55,7 +55,7 @@ pub fn page_counts(size: u64) -> (u64, u64) {
 
 impl CgroupLayout {
     /// The reason why huge pages of this size cannot be limited on this host, or `None` if they can.
-    pub fn lacks_huge_pages(&self, size: u64) -> Option<String> {
+    pub fn huge_pages_problem(&self, size: u64) -> Option<String> {
         let of = name(size);
         if self.hugetlb_hierarchy().is_none() {
             return Some(format!(

@@ -7,7 +7,7 @@ use std::ptr;
 use crate::sys::{Result, check};
 
 /// Forks. Returns only in the child, which becomes the main process; the parent stays PID 1.
-pub fn split() -> Result<()> {
+pub fn fork_and_supervise() -> Result<()> {
     hide_arguments();
     // SAFETY: the calls affect only this single-threaded process; the sets and the status are valid for writing.
     unsafe {
@@ -25,13 +25,13 @@ pub fn split() -> Result<()> {
                 libc::sigprocmask(libc::SIG_SETMASK, &raw const before, ptr::null_mut());
                 Ok(())
             }
-            program => supervise_child(program, &all),
+            child_pid => supervise_child(child_pid, &all),
         }
     }
 }
 
 /// Forwards signals and reaps children until the main process has exited.
-fn supervise_child(program: i32, signals: &libc::sigset_t) -> ! {
+fn supervise_child(child_pid: i32, signals: &libc::sigset_t) -> ! {
     // SAFETY: calls on this process and its children only; the status is valid for writing.
     unsafe {
         libc::prctl(libc::PR_SET_NAME, c"rswarm-init".as_ptr());
@@ -40,9 +40,9 @@ fn supervise_child(program: i32, signals: &libc::sigset_t) -> ! {
         loop {
             let signal = libc::sigwaitinfo(signals, ptr::null_mut());
             if signal == libc::SIGCHLD {
-                reap_children(program);
+                reap_children(child_pid);
             } else if signal > 0 {
-                libc::kill(program, signal);
+                libc::kill(child_pid, signal);
             }
         }
     }
@@ -63,7 +63,7 @@ pub fn hide_arguments() {
 }
 
 /// Reaps all exited children. If the main process is among them, init exits, which stops the container.
-fn reap_children(program: i32) {
+fn reap_children(child_pid: i32) {
     loop {
         let mut status = 0;
         // SAFETY: the status is valid for writing.
@@ -71,7 +71,7 @@ fn reap_children(program: i32) {
         if pid <= 0 {
             return;
         }
-        if pid == program {
+        if pid == child_pid {
             let code = match libc::WIFSIGNALED(status) {
                 true => 128 + libc::WTERMSIG(status),
                 false => libc::WEXITSTATUS(status),

@@ -41,7 +41,7 @@ impl LogFile {
         self.dropped_bytes
     }
 
-    /// Adds whole lines.
+    /// Appends complete lines to the log.
     pub fn write(&mut self, lines: &[u8]) {
         if lines.is_empty() {
             return;

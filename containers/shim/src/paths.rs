@@ -21,29 +21,29 @@ fn create_path_with_links(root: &OwnedFd, path: &str, directory: bool, links: us
     if names.contains(&"..") {
         return Err(io::Error::from_raw_os_error(libc::EINVAL));
     }
-    let mut so_far = String::from("/");
+    let mut current_path = String::from("/");
     let mut parent = open("/")?;
     for (index, name) in names.iter().enumerate() {
-        so_far.push_str(name);
-        let found = match open(&so_far) {
+        current_path.push_str(name);
+        let found = match open(&current_path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let is_last = index + 1 == names.len();
                 match read_symlink(&parent, name)? {
                     Some(_) if links == 0 => return Err(io::Error::from_raw_os_error(libc::ELOOP)),
                     Some(target) => {
-                        let target = resolve_link_target(&so_far, &target);
+                        let target = resolve_link_target(&current_path, &target);
                         create_path_with_links(root, &target, directory || !is_last, links - 1)?
                     }
                     None => {
                         create_dir_or_file(&parent, name, directory || !is_last)?;
-                        open(&so_far)?
+                        open(&current_path)?
                     }
                 }
             }
             other => other?,
         };
         parent = found;
-        so_far.push('/');
+        current_path.push('/');
     }
     Ok(parent)
 }

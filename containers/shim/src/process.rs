@@ -149,9 +149,9 @@ pub fn exec_program(program: &ProcessLaunch<'_>) -> Result<()> {
         load_filter(filter)?;
     }
     if program.init {
-        init::split()?;
+        init::fork_and_supervise()?;
     } else if program.has_reaper {
-        crate::reaper::split();
+        crate::reaper::fork_and_supervise();
     }
     Err(command.execute())
 }

@@ -58,7 +58,7 @@ pub fn boot_time_ms() -> u64 {
 pub struct LaunchOptions {
     /// The container's id, for messages.
     pub id: String,
-    /// Read-only layers, topmost first. Empty: the root is the specification's own `root.path`.
+    /// Read-only layers, topmost first. If there are none, the root is the specification's `root.path`.
     pub lower: Vec<PathBuf>,
     /// The writable layer.
     pub upper: PathBuf,
@@ -269,7 +269,7 @@ pub enum Request {
     CloseStdin,
     /// Signals a process started by `Exec`. Reply: [`Reply::Done`].
     KillExec {
-        /// As in [`Reply::Spawned`].
+        /// The PID that [`Reply::Spawned`] reported.
         pid: i32,
         signal: i32,
     },
@@ -285,9 +285,9 @@ pub struct ExecOptions {
     pub args: Vec<String>,
     /// Variables that extend or override the container's environment.
     pub env: Vec<String>,
-    /// Defaults to the container's user.
+    /// The user to run as; defaults to the container's user.
     pub user: Option<String>,
-    /// Defaults to the container's working directory.
+    /// The working directory; defaults to the container's.
     pub workdir: Option<String>,
     /// The process and its descendants are killed after this many milliseconds.
     pub timeout_ms: Option<u64>,
@@ -315,7 +315,7 @@ pub struct WindowSize {
 pub enum Reply {
     /// The current state.
     State {
-        /// The container, as started.
+        /// The record of the container's start.
         running: RunningRecord,
     },
     /// The container has exited.
@@ -339,7 +339,7 @@ pub enum Reply {
     Spawned { pid: i32 },
     /// The exec process has exited.
     ExecExited {
-        /// As in [`ExitRecord::code`].
+        /// The exit code, as in [`ExitRecord::code`].
         code: i32,
         /// Whether the process was killed because it timed out.
         timed_out: bool,

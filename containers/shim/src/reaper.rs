@@ -12,7 +12,7 @@ pub const REAP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Forks, and returns in the child, which goes on to execute the command. If the fork fails, for example at the PID
 /// limit, returns in the caller instead.
-pub fn split() {
+pub fn fork_and_supervise() {
     crate::init::hide_arguments();
     // SAFETY: the calls affect only this single-threaded process; the sets are valid for writing.
     unsafe {
@@ -20,11 +20,11 @@ pub fn split() {
         libc::sigfillset(&raw mut all);
         libc::sigprocmask(libc::SIG_SETMASK, &raw const all, &raw mut before);
         libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1);
-        let program = libc::fork();
-        if program > 0 {
+        let child_pid = libc::fork();
+        if child_pid > 0 {
             // Both parent and child set the process group, so that it exists no matter which runs first.
-            libc::setpgid(program, program);
-            supervise(program, &all);
+            libc::setpgid(child_pid, child_pid);
+            supervise(child_pid, &all);
         }
         libc::setpgid(0, 0);
         libc::sigprocmask(libc::SIG_SETMASK, &raw const before, ptr::null_mut());
@@ -32,7 +32,7 @@ pub fn split() {
 }
 
 /// Waits for the child to exit or for SIGTERM, kills and reaps its process group, and exits with the child's status.
-fn supervise(program: i32, signals: &libc::sigset_t) -> ! {
+fn supervise(child_pid: i32, signals: &libc::sigset_t) -> ! {
     let (mut code, mut deadline) = (None, None);
     // SAFETY: calls on this process and its children only; the status is valid for writing.
     unsafe {
@@ -46,7 +46,7 @@ fn supervise(program: i32, signals: &libc::sigset_t) -> ! {
             loop {
                 let mut status = 0;
                 match libc::waitpid(-1, &raw mut status, libc::WNOHANG | libc::__WALL) {
-                    pid if pid == program => code = Some(decode_wait_status(status).0),
+                    pid if pid == child_pid => code = Some(decode_wait_status(status).0),
                     pid if pid > 0 => {}
                     pid => {
                         has_children = pid == 0;
@@ -55,7 +55,7 @@ fn supervise(program: i32, signals: &libc::sigset_t) -> ! {
                 }
             }
             if has_children && deadline.is_none() && (code.is_some() || signal == libc::SIGTERM) {
-                libc::kill(-program, libc::SIGKILL);
+                libc::kill(-child_pid, libc::SIGKILL);
                 deadline = Some(Instant::now() + REAP_TIMEOUT);
             }
             if has_children && deadline.is_some() {

@@ -134,7 +134,7 @@ fn create_detached_mount(
     users: Option<&UserNamespace>,
     copied: Option<OwnedFd>,
 ) -> Result<OwnedFd> {
-    let (attributes, options) = split(&mount.options);
+    let (attributes, options) = split_mount_options(&mount.options);
     let kind = mount.kind.as_deref().unwrap_or("bind");
     match kind {
         "bind" => {
@@ -187,7 +187,7 @@ fn create_detached_mount(
 }
 
 /// Splits `options` into mount attribute flags and file-system-specific options.
-fn split(options: &[String]) -> (u64, Vec<(&str, Option<&str>)>) {
+fn split_mount_options(options: &[String]) -> (u64, Vec<(&str, Option<&str>)>) {
     let mut attributes = 0;
     let mut rest = Vec::new();
     for option in options {

@@ -94,7 +94,7 @@ impl<'a> OciRuntime<'a> {
                 // Add the process ourselves, because the runtime may have skipped some cgroup hierarchies.
                 cgroup.add(child.pid).map_err(failed)?;
             }
-            let guard = KillGuard::begin(&child, cgroup)?;
+            let guard = KillGuard::spawn(&child, cgroup)?;
             self.run(&["start", &self.bundle.launch_options.id])?;
             Ok((terminal, guard))
         };
@@ -202,7 +202,7 @@ impl<'a> OciRuntime<'a> {
         let last_error =
             last_error(&text).unwrap_or_else(|| format!("exit code {}", decode_wait_status(status).0));
         StartFailure {
-            code: code(&last_error),
+            code: exit_code_for(&last_error),
             message: format!("{} {command}: {last_error}", self.path.display()),
         }
     }
@@ -336,7 +336,7 @@ fn last_error(log: &str) -> Option<String> {
 }
 
 /// The exit code for a runtime error; Docker derives it from the same phrases.
-fn code(message: &str) -> i32 {
+fn exit_code_for(message: &str) -> i32 {
     let message = message.to_ascii_lowercase();
     let any = |phrases: &[&str]| phrases.iter().any(|phrase| message.contains(phrase));
     if !any(&["exec", "executable"]) {
@@ -358,12 +358,12 @@ mod tests {
     fn the_runtime_error_is_read_from_its_log() {
         let runc = "{\"level\":\"warning\",\"msg\":\"old\"}\n{\"level\":\"error\",\"msg\":\"runc create failed: \
                     exec: \\\"x\\\": executable file not found in $PATH\",\"time\":\"now\"}\n";
-        assert_eq!(code(&last_error(runc).unwrap()), 127);
+        assert_eq!(exit_code_for(&last_error(runc).unwrap()), 127);
         let youki = "{\"level\":\"ERROR\",\"fields\":{\"message\":\"failed: permission denied (exec)\"}}\n";
         assert_eq!(last_error(youki).unwrap(), "failed: permission denied (exec)");
-        assert_eq!(code(&last_error(youki).unwrap()), 126);
+        assert_eq!(exit_code_for(&last_error(youki).unwrap()), 126);
         assert_eq!(last_error("not JSON\n\n").unwrap(), "not JSON");
         assert_eq!(last_error(""), None);
-        assert_eq!(code("cannot mount proc: no such file or directory"), 125);
+        assert_eq!(exit_code_for("cannot mount proc: no such file or directory"), 125);
     }
 }

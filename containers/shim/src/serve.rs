@@ -280,7 +280,7 @@ impl<'a> Shim<'a> {
         }
         let bundle = self.bundle;
         let Some(cgroup) = &bundle.launch_options.cgroup else { return };
-        while let Some((client, error)) = self.cgroup_queue.begin(cgroup) {
+        while let Some((client, error)) = self.cgroup_queue.start_next(cgroup) {
             self.respond(client, &reply_from_result(Err(error)));
         }
     }
@@ -473,7 +473,7 @@ impl<'a> Shim<'a> {
         };
         let stdio =
             [0, 1, 2].map(|index| fds.get(index).map_or(self.dev_null.as_raw_fd(), AsRawFd::as_raw_fd));
-        self.execs.begin((self.bundle, self.user_namespace), &self.child.pidfd, (fd, stdio), exec)
+        self.execs.start_exec((self.bundle, self.user_namespace), &self.child.pidfd, (fd, stdio), exec)
     }
 
     fn respond_all(&mut self, responses: impl IntoIterator<Item = Response>) {

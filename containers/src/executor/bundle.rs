@@ -76,7 +76,7 @@ const ETC_FILES: [&str; 3] = ["hosts", "hostname", "resolv.conf"];
 /// applications expect in Docker containers. Without it, mount points missing from an image, and their parent
 /// directories, would have to be created in each container's writable layer.
 pub(super) fn create_base_layer(directory: &Path) -> io::Result<()> {
-    // Independent of the daemon's umask, because containers see these files.
+    // Set modes explicitly: containers see these files, so they must not depend on the daemon's umask.
     let set_mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
     for name in ["", "dev", "etc", "proc", "sys"] {
         let target = directory.join(name);

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use super::{Executor, Result, io_error, run_blocking};
 
-/// Exists in the directory of an evicted container.
+/// The marker file in the directory of an evicted container.
 pub(super) const EVICTED_FILE: &str = "evicted";
 
 impl Executor {

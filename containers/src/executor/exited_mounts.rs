@@ -65,7 +65,7 @@ fn assemble_mounts(root: &OwnedFd, path: &Path, bound: &[BindMount]) -> io::Resu
     let clone =
         OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
     let onto = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
-    // Opened before the mount below covers the container's directory.
+    // Open the sources before the mount below covers the container's directory.
     let here = rustix::fs::CWD;
     let trees: Vec<_> = bound.iter().map(|bound| open_tree(here, &bound.source, clone)).collect();
     move_mount(root, "", here, path, onto)?;

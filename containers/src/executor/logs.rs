@@ -51,9 +51,9 @@ pub struct LogQuery {
     pub follow: bool,
     /// If set, return only the last N existing lines.
     pub tail: Option<usize>,
-    /// No entries before this timestamp, as in [`LogEntry::timestamp`].
+    /// Skip entries before this timestamp, which has the format of [`LogEntry::timestamp`].
     pub since: Option<String>,
-    /// No entries after this timestamp.
+    /// Skip entries after this timestamp.
     pub until: Option<String>,
     /// Include standard output.
     pub stdout: bool,

@@ -185,7 +185,7 @@ impl Executor {
     pub async fn change_files(&self, id: &str, all: Vec<MemoryFile>) -> Result<()> {
         let (executor, entry) = (self.clone(), self.entry(id)?);
         run_to_completion(async move {
-            // Excludes a concurrent start or removal.
+            // The lock prevents a concurrent start or removal.
             let _operation = entry.operation_lock.lock().await;
             let running = match entry.state() {
                 State::Created => None,

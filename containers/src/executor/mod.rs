@@ -80,7 +80,7 @@ pub struct Config {
     /// The containers' directories: specification, writable layer, log, exit record. Survives a restart of
     /// the machine.
     pub root_dir: PathBuf,
-    /// Sockets and locks. Should not survive a restart of the machine.
+    /// The directory for sockets and locks. It should not survive a reboot.
     pub run_dir: PathBuf,
     /// The parent cgroup of all containers, relative to the hierarchy root, for example `rswarm` or `rswarm/n1`. It
     /// must be unique per executor.
@@ -299,7 +299,7 @@ impl Executor {
                     (!request.hooks.is_empty()).then(|| "OCI hooks require an external runtime".to_owned())
                 }
             };
-            let rejected = rejected.or_else(|| executor.lacks_huge_pages(&request.limits));
+            let rejected = rejected.or_else(|| executor.huge_pages_problem(&request.limits));
             if let Some(reason) = rejected {
                 return Err(Error::Invalid { id: request.id, reason });
             }
@@ -376,12 +376,12 @@ impl Executor {
         Ok(entry.wait_for_exit().await)
     }
 
-    /// All containers, by id.
+    /// Lists all containers, sorted by ID.
     pub fn list(&self) -> Vec<Container> {
         self.lock_entries().values().map(|entry| entry.snapshot()).collect()
     }
 
-    /// One container.
+    /// Returns the current state of a container.
     pub fn inspect(&self, id: &str) -> Result<Container> {
         self.entry(id).map(|entry| entry.snapshot())
     }
@@ -403,7 +403,7 @@ impl Executor {
     /// Changes the limits of a running container. Limits that this machine cannot enforce are ignored.
     /// Updates are serialized, so the last one wins, even if an earlier call was canceled.
     pub async fn update(&self, id: &str, limits: Limits) -> Result<()> {
-        if let Some(reason) = self.lacks_huge_pages(&limits) {
+        if let Some(reason) = self.huge_pages_problem(&limits) {
             return Err(Error::Invalid { id: id.into(), reason });
         }
         let limits = limits.without_unsupported(&self.inner.missing_controllers);
@@ -496,11 +496,11 @@ impl Executor {
         .map_err(io_error("cannot purge"))
     }
 
-    /// Why huge page limits cannot be enforced on this host, if so. Unlike other limits they are never ignored,
-    /// because an application that sets one needs huge pages.
-    fn lacks_huge_pages(&self, limits: &Limits) -> Option<String> {
+    /// The reason why huge page limits cannot be enforced on this host, or `None` if they can. Unlike other limits,
+    /// they are never ignored, because an application that sets such a limit needs huge pages.
+    fn huge_pages_problem(&self, limits: &Limits) -> Option<String> {
         let unsupported_reason = |size: &u64| match &self.inner.cgroup_layout {
-            Some(layout) => layout.lacks_huge_pages(*size),
+            Some(layout) => layout.huge_pages_problem(*size),
             None => Some("huge pages cannot be limited on this node: cgroups are unavailable".into()),
         };
         limits.huge_pages.keys().find_map(unsupported_reason)

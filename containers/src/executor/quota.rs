@@ -38,15 +38,15 @@ pub fn set_project_quota(directories: &[PathBuf], bytes: u64) -> io::Result<()> 
     let opened: Vec<File> = directories.iter().map(File::open).collect::<io::Result<_>>()?;
     let Some(first) = opened.first() else { return Ok(()) };
     let inode = first.metadata()?.ino();
-    // Derived from the inode number, which is unique but may be wider than a project ID.
+    // The project ID is derived from the inode number, which is unique but may have more bits.
     let mut project = ((inode ^ (inode >> 32)) as u32).max(1);
-    while is_taken(first, project).map_err(explain_error)? {
+    while is_project_in_use(first, project).map_err(explain_error)? {
         project = project.wrapping_add(1).max(1);
     }
     let mut quota = empty_quota();
     (quota.dqb_bhardlimit, quota.dqb_valid) = (bytes.div_ceil(QUOTA_BLOCK_BYTES), libc::QIF_BLIMITS);
-    call(first, libc::Q_SETQUOTA, project, &mut quota).map_err(explain_error)?;
-    opened.iter().try_for_each(|directory| join(directory, project)).map_err(explain_error)?;
+    quotactl(first, libc::Q_SETQUOTA, project, &mut quota).map_err(explain_error)?;
+    opened.iter().try_for_each(|directory| assign_project(directory, project)).map_err(explain_error)?;
     // Verify that the limit is enforced, since accounting-only file systems accept limits too. With enforcement,
     // `statvfs` on the directory reports the limit as the file system's size.
     let stats = rustix::fs::fstatvfs(first)?;
@@ -55,16 +55,16 @@ pub fn set_project_quota(directories: &[PathBuf], bytes: u64) -> io::Result<()> 
 }
 
 /// Whether any file belongs to the project.
-fn is_taken(directory: &File, project: u32) -> io::Result<bool> {
+fn is_project_in_use(directory: &File, project: u32) -> io::Result<bool> {
     let mut quota = empty_quota();
-    match call(directory, libc::Q_GETQUOTA, project, &mut quota) {
+    match quotactl(directory, libc::Q_GETQUOTA, project, &mut quota) {
         Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(false),
         result => result.map(|()| quota.dqb_curinodes > 0),
     }
 }
 
 /// Assigns a directory to a project. Files created in it inherit the project.
-fn join(directory: &File, project: u32) -> io::Result<()> {
+fn assign_project(directory: &File, project: u32) -> io::Result<()> {
     let mut attributes = FsXattr::default();
     // SAFETY: the kernel writes this structure.
     unsafe { get_attributes(directory.as_raw_fd(), &raw mut attributes) }?;
@@ -89,9 +89,9 @@ fn empty_quota() -> libc::dqblk {
     }
 }
 
-fn call(directory: &File, what: c_int, project: u32, quota: &mut libc::dqblk) -> io::Result<()> {
+fn quotactl(directory: &File, operation: c_int, project: u32, quota: &mut libc::dqblk) -> io::Result<()> {
     // `QCMD` of `linux/quota.h`.
-    let command = (what << 8) | PRJQUOTA;
+    let command = (operation << 8) | PRJQUOTA;
     // SAFETY: the kernel reads or writes this structure, and nothing else of this process.
     let done = unsafe {
         libc::syscall(

@@ -23,7 +23,7 @@ pub struct ContainerRequest {
     pub lower_dirs: Vec<PathBuf>,
     /// The executable and its arguments: the image's entrypoint followed by its command.
     pub args: Vec<String>,
-    /// `NAME=value`; `PATH`, `HOSTNAME` and `HOME` are added where missing.
+    /// Environment variables as `NAME=value`. `PATH`, `HOSTNAME` and `HOME` are added if missing.
     pub env: Vec<String>,
     /// The user: `""` (root), `uid[:gid]` or `name[:group]`, looked up in the image's files.
     pub user: String,
@@ -35,7 +35,7 @@ pub struct ContainerRequest {
     pub addresses: Vec<IpAddr>,
     /// Mounts, in this order, after the file systems that every container has.
     pub mounts: Vec<Mount>,
-    /// Files whose bytes are only in memory, mounted after all others.
+    /// In-memory files (secrets and configs), which are mounted after all other mounts.
     pub memory_files: Vec<MemoryFile>,
     /// The container paths at which the socket of [`Executor::listen`](super::Executor::listen) is mounted. The socket
     /// must exist before the container starts.
@@ -63,7 +63,7 @@ pub struct ContainerRequest {
     pub journal_fields: Vec<(String, String)>,
     /// The container's options. Devices are given by their paths on this machine.
     pub options: RuntimeOptions,
-    /// Further privileges.
+    /// Privilege settings that `options` does not cover.
     pub privileges: Privileges,
     /// PID 1 is rswarm's init, which forwards signals and reaps zombies.
     pub init: bool,
@@ -155,11 +155,11 @@ pub enum Mount {
     Tmpfs {
         /// An absolute path; created if missing.
         target: String,
-        /// The size in bytes. None: half of the machine's memory.
+        /// The size in bytes; `None` means half of the machine's memory.
         size_bytes: Option<u64>,
         /// The directory's permissions, for example `0o1777`.
         mode: u32,
-        /// Files in it can be executed.
+        /// Whether files in the tmpfs can be executed.
         exec: bool,
         /// The user and the group of its root directory.
         owner: (u32, u32),

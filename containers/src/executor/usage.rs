@@ -83,10 +83,10 @@ impl ContainerEntry {
         Some(read(&running, self.meta.cgroup.as_ref(), &mut files))
     }
 
-    /// Calls `read` with a meter for the container's cgroup. Returns `None` if it is not running or has no cgroup.
+    /// Calls `read` with a usage reader for the container's cgroup. Returns `None` if the container is not running or
+    /// has no cgroup.
     fn with_usage_reader<T>(&self, read: impl FnOnce(&mut UsageReader<'_>) -> T) -> Option<T> {
-        self.read(|_, group, files| Some(read(&mut group?.into_usage_reader(&mut files.cgroup_files))))
-            .flatten()
+        self.read(|_, group, files| Some(read(&mut group?.usage_reader(&mut files.cgroup_files)))).flatten()
     }
 }
 
@@ -99,9 +99,10 @@ impl Executor {
             let all = executor.inner.cgroup_layout.clone().map(|layout| Cgroup { layout, path });
             UsageSample {
                 // This cgroup may be removed and recreated, so its files are not cached.
-                total: all.map(|all| all.into_usage_reader(&mut OpenFiles::default()).basic_usage()),
-                by_container: executor
-                    .filter_map_entries(|entry| entry.with_usage_reader(|meter| meter.basic_usage())),
+                total: all.map(|all| all.usage_reader(&mut OpenFiles::default()).basic_usage()),
+                by_container: executor.filter_map_entries(|entry| {
+                    entry.with_usage_reader(|usage_reader| usage_reader.basic_usage())
+                }),
             }
         })
         .await
@@ -111,8 +112,11 @@ impl Executor {
     pub async fn measure_containers(&self, pressure: bool) -> BTreeMap<String, (Usage, NetworkTraffic)> {
         let measured = move |running: &RunningRecord, group: Option<&Cgroup>, files: &mut UsageFiles| {
             let usage = group.map(|group| {
-                let mut meter = group.into_usage_reader(&mut files.cgroup_files);
-                Usage { pressure: pressure.then(|| meter.pressure()).flatten(), ..meter.usage() }
+                let mut usage_reader = group.usage_reader(&mut files.cgroup_files);
+                Usage {
+                    pressure: pressure.then(|| usage_reader.pressure()).flatten(),
+                    ..usage_reader.usage()
+                }
             });
             (usage.unwrap_or_default(), files.network_devices.traffic(running))
         };
@@ -149,8 +153,9 @@ impl Executor {
 
     /// Whether a container's processes are frozen.
     pub fn is_paused(&self, id: &str) -> bool {
-        self.entry(id)
-            .is_ok_and(|entry| entry.with_usage_reader(|meter| meter.is_frozen()).unwrap_or_default())
+        self.entry(id).is_ok_and(|entry| {
+            entry.with_usage_reader(|usage_reader| usage_reader.is_frozen()).unwrap_or_default()
+        })
     }
 
     /// Calls `read` for each container, and collects the results that are not `None`.
@@ -279,7 +284,7 @@ mod tests {
             ),
         ] {
             let (group, mut open) = (Cgroup { layout, path: "web".into() }, OpenFiles::default());
-            let usage = group.into_usage_reader(&mut open).usage();
+            let usage = group.usage_reader(&mut open).usage();
             assert_eq!((usage.cpu_ns, usage.periods, usage.oom_kills), (7000, 2, 2));
             assert_eq!(
                 (usage.charged_bytes, usage.memory_bytes, usage.memory_limit_bytes),
@@ -288,7 +293,7 @@ mod tests {
             assert_eq!((usage.anonymous_bytes, usage.cache_bytes, usage.swap_bytes), (300, 600, 0));
             assert_eq!((usage.read_bytes, usage.written_bytes, usage.reads, usage.writes), (11, 22, 33, 44));
             fs::write(used, "900\n").unwrap();
-            assert_eq!(group.into_usage_reader(&mut open).basic_usage().memory_bytes, 700);
+            assert_eq!(group.usage_reader(&mut open).basic_usage().memory_bytes, 700);
         }
     }
 

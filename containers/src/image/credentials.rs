@@ -344,8 +344,8 @@ mod tests {
         let file = directory.path().join("logins.json");
         let registries = RegistrySettings { login_file: Some(file.clone()), ..RegistrySettings::default() };
         let shared = basic("team", "p:q").unwrap();
-        let registries = registries.with_shared("lan:5000", shared.clone());
-        let registries = registries.with_shared("docker.io", Credentials::Token("t".into()));
+        let registries = registries.with_cluster_credentials("lan:5000", shared.clone());
+        let registries = registries.with_cluster_credentials("docker.io", Credentials::Token("t".into()));
         assert_eq!(find(&registries, "lan:5000"), shared);
         assert_eq!(find(&registries, "index.docker.io"), Credentials::Token("t".into()));
         assert_eq!(find(&registries, "lan"), Credentials::None);

@@ -105,7 +105,7 @@ impl Hasher {
     }
 }
 
-/// A writer, so that the same code can write data or hash it.
+/// Implements `Write`, so that the same code can write data or hash it.
 impl Write for Hasher {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.update(bytes);

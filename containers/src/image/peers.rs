@@ -62,26 +62,26 @@ pub struct DownloadPermit {
 }
 
 impl DownloadPermit {
-    /// `coming` is called when the download starts, so that this node can relay the blob as it arrives. `fetched` is
-    /// called with `held` once this node has the complete blob; `held` is kept alive until then.
+    /// `on_start` is called when the download starts, so that this node can relay the blob as it arrives.
+    /// `on_fetched` is called with `guard` once this node has the complete blob; `guard` is kept alive until then.
     pub fn new<H: Send + Sync + 'static>(
         holders: Vec<NodeAddress>,
-        held: H,
-        coming: impl FnOnce() + Send + Sync + 'static,
-        fetched: impl FnOnce(H) + Send + Sync + 'static,
+        guard: H,
+        on_start: impl FnOnce() + Send + Sync + 'static,
+        on_fetched: impl FnOnce(H) + Send + Sync + 'static,
     ) -> Self {
         Self {
             source_nodes: holders,
-            on_first_bytes: Some(Box::new(coming)),
-            on_fetched: Box::new(move || fetched(held)),
+            on_first_bytes: Some(Box::new(on_start)),
+            on_fetched: Box::new(move || on_fetched(guard)),
         }
     }
 
     /// Reports that the first bytes have arrived and can be read from the store. Only the first call has an
     /// effect.
     pub(super) fn notify_first_bytes(&mut self) {
-        if let Some(coming) = self.on_first_bytes.take() {
-            coming();
+        if let Some(on_start) = self.on_first_bytes.take() {
+            on_start();
         }
     }
 
@@ -93,9 +93,9 @@ impl DownloadPermit {
 /// The result of looking for a blob on other nodes.
 pub(super) enum PeerFetch {
     /// The blob is in the store.
-    Here,
+    Stored,
     /// No peer has the blob. If this holds a permit, other nodes are waiting for this node to fetch the blob.
-    Not(Option<DownloadPermit>),
+    Unavailable(Option<DownloadPermit>),
 }
 
 /// Fetches blobs from peers, and tracks which peers to avoid.
@@ -127,7 +127,7 @@ impl PeerFetcher {
         report: Option<ProgressCallback<'_>>,
     ) -> Result<PeerFetch> {
         if store.has_blob(digest) {
-            return Ok(PeerFetch::Here);
+            return Ok(PeerFetch::Stored);
         }
         let mut except = self.bad_peers();
         for _ in 0..MAX_PERMIT_ATTEMPTS {
@@ -137,10 +137,10 @@ impl PeerFetcher {
             // Another pull on this node may have fetched the blob meanwhile.
             if store.has_blob(digest) {
                 permit.notify_fetched();
-                return Ok(PeerFetch::Here);
+                return Ok(PeerFetch::Stored);
             }
             if permit.source_nodes.is_empty() {
-                return Ok(PeerFetch::Not(Some(permit)));
+                return Ok(PeerFetch::Unavailable(Some(permit)));
             }
             for peer in std::mem::take(&mut permit.source_nodes) {
                 let node = &peer.0;
@@ -148,7 +148,7 @@ impl PeerFetcher {
                 {
                     Ok(()) => {
                         permit.notify_fetched();
-                        return Ok(PeerFetch::Here);
+                        return Ok(PeerFetch::Stored);
                     }
                     Err(PeerError::Unavailable(error)) => {
                         tracing::debug!(node, %digest, %error, "node sent no blob")
@@ -161,7 +161,7 @@ impl PeerFetcher {
                 except.insert(node.clone());
             }
         }
-        Ok(PeerFetch::Not(None))
+        Ok(PeerFetch::Unavailable(None))
     }
 
     async fn fetch_from_peer(

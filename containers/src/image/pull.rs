@@ -468,7 +468,7 @@ impl<'a> PullSource<'a> {
         let (bytes, permit) = loop {
             let permit = match digest.or(self.reference.digest()) {
                 Some(digest) => match self.fetch_from_peers(digest, None, None).await? {
-                    PeerFetch::Here => {
+                    PeerFetch::Stored => {
                         let (store, digest) = (self.store.clone(), digest.clone());
                         let read = move || {
                             let manifest = Manifest::parse(
@@ -479,7 +479,7 @@ impl<'a> PullSource<'a> {
                         };
                         return self.workers.run(read).await;
                     }
-                    PeerFetch::Not(permit) => permit,
+                    PeerFetch::Unavailable(permit) => permit,
                 },
                 None => None,
             };
@@ -528,12 +528,12 @@ impl<'a> PullSource<'a> {
         size: Option<u64>,
         report: Option<ProgressCallback<'_>>,
     ) -> Result<PeerFetch> {
-        let Some(at) = &self.peer_fetcher else { return Ok(PeerFetch::Not(None)) };
+        let Some(at) = &self.peer_fetcher else { return Ok(PeerFetch::Unavailable(None)) };
         let outcome = at.fetch_blob(self.store, self.workers, digest, size, report).await?;
-        if self.peers_only && matches!(outcome, PeerFetch::Not(_)) {
+        if self.peers_only && matches!(outcome, PeerFetch::Unavailable(_)) {
             return Err(Error::NotFound(digest.to_string()));
         }
-        if matches!(outcome, PeerFetch::Here) {
+        if matches!(outcome, PeerFetch::Stored) {
             *self.last_peer_blob.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         }
         Ok(outcome)
@@ -581,7 +581,8 @@ impl<'a> PullSource<'a> {
         }
         let mut pause = INITIAL_BACKOFF;
         loop {
-            let PeerFetch::Not(permit) = self.fetch_from_peers(&blob.digest, Some(blob.size), report).await?
+            let PeerFetch::Unavailable(permit) =
+                self.fetch_from_peers(&blob.digest, Some(blob.size), report).await?
             else {
                 return Ok(());
             };

@@ -73,7 +73,7 @@ impl RegistrySettings {
 
     /// The same settings with the cluster's credentials for a registry.
     #[must_use]
-    pub fn with_shared(&self, registry: &str, credentials: Credentials) -> Self {
+    pub fn with_cluster_credentials(&self, registry: &str, credentials: Credentials) -> Self {
         let mut with = self.clone();
         with.cluster_credentials.insert(registry.to_owned(), credentials);
         with

@@ -33,7 +33,7 @@ pub struct ImageDetails {
 }
 
 impl Store {
-    /// The details of the image that `name` stands for.
+    /// Returns the details of the image that `name` resolves to.
     ///
     /// # Errors
     /// As for [`Store::resolve`], and if the image's documents are damaged.

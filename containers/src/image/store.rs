@@ -29,13 +29,13 @@ const ID_MIN: usize = 12;
 /// an implausible size, such as decompression bombs.
 #[derive(Clone, Copy, Debug)]
 pub struct SizeLimits {
-    /// The size of one compressed blob in bytes.
+    /// The maximum size of one compressed blob, in bytes.
     pub blob_bytes: u64,
     /// The maximum unpacked size of one layer, in bytes. A large blob can exceed this, up to 20 times its own size.
     pub layer_bytes: u64,
-    /// The number of files and directories in one layer.
+    /// The maximum number of files and directories in one layer.
     pub layer_entries: u64,
-    /// The size of an archive to load, in bytes.
+    /// The maximum size of an archive to load, in bytes.
     pub archive_bytes: u64,
 }
 

@@ -27,7 +27,7 @@ const STAGING_DIR: &str = "staging";
 
 /// A directory that receives uploads.
 pub struct MergeTarget {
-    /// The files.
+    /// The directory that holds the volume's files.
     pub data: PathBuf,
     /// The directory of the records, on the same file system.
     pub records_dir: PathBuf,

@@ -17,7 +17,7 @@ const SQLITE_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 /// The steps of a merge, in the order in which they are applied.
 #[derive(Debug, Default)]
 pub(super) struct MergePlan {
-    /// Files and directories that get another mode or owner.
+    /// Files and directories whose mode or owner changes.
     pub(super) metadata_updates: Vec<(String, Entry)>,
     /// Paths to remove, in reverse order, and whether each removal is recursive.
     pub(super) removals: Vec<(String, bool)>,

@@ -37,7 +37,7 @@ impl VolumeStore {
             for copy in
                 copies.iter_mut().filter(|copy| copy.location == CopyLocation::Active && copy.generation == 0)
             {
-                // A file system that an administrator has mounted there may hang.
+                // A file system that an administrator has mounted inside the volume may hang.
                 let is_readable =
                     !copy.has_options && !in_use.contains(&name) && mounts.find_mount_below(&data).is_none();
                 copy.empty = is_readable && fs::read_dir(&data).is_ok_and(|mut files| files.next().is_none());
@@ -131,7 +131,7 @@ impl VolumeStore {
             }
         }
         for directory in [STALE_DIR, INCOMING_DIR, REMOVED_DIR] {
-            // This fails while there are other copies.
+            // Removing the directory fails harmlessly while it holds other copies.
             let _ = fs::remove_dir(self.directory.join(directory).join(name));
         }
         self.retained_changed.send_replace(());

@@ -404,7 +404,7 @@ impl VolumeStore {
         volumes.filter(|name| self.path(name).join(RECORD_FILE).exists()).map(|name| self.get(name)).collect()
     }
 
-    /// One volume.
+    /// Looks up a volume by name.
     ///
     /// # Errors
     /// [`Error::NotFound`].

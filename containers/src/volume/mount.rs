@@ -47,7 +47,7 @@ pub fn mount_file_system(files: &FileSystem<'_>, at: &Path) -> io::Result<()> {
     };
     let how = if files.options.contains(&"rbind") { MsFlags::MS_REC } else { MsFlags::empty() };
     mount(Some(files.device), at, none, MsFlags::MS_BIND | how, none)?;
-    // Otherwise, unmounting this would also unmount file systems below the original directory.
+    // Make the mount private, or unmounting it would also unmount file systems below the original directory.
     mount(none, at, none, MsFlags::MS_PRIVATE | MsFlags::MS_REC, none).map_err(detached)?;
     if !flags.is_empty() {
         // The initial bind mount ignores the flags, so they are applied by a remount.

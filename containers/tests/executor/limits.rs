@@ -180,7 +180,7 @@ fn huge_pages_are_limited_or_the_limit_is_rejected(bench: &mut Bench) {
     assert!(rejected.contains("huge pages of 3MB") && rejected.contains("this node"), "{rejected}");
     request.limits = of(2 * PAGE);
     let layout = CgroupLayout::detect(&bench.config.cgroup_mount);
-    if let Some(why) = layout.and_then(|layout| layout.lacks_huge_pages(PAGE)) {
+    if let Some(why) = layout.and_then(|layout| layout.huge_pages_problem(PAGE)) {
         let rejected = bench.start(request).unwrap_err().to_string();
         assert!(rejected.contains(&why), "{rejected}");
         return rswarm_testing::skip_optional!("{why}");

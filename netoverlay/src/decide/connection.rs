@@ -20,7 +20,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The maximum number of connections kept for a peer that redials without closing its earlier connections.
 const ESTABLISHED_MAX: usize = 4;
 
-/// Something that happened to a peer or to one of its connections, which are identified by `C`.
+/// An event of a peer or of one of its connections. `C` is the connection ID type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input<C> {
     /// The result of [`Action::Dial`].
@@ -151,7 +151,7 @@ impl<C: Copy + Eq> PeerState<C> {
             Some((_, deadline)) => Some(deadline),
             None => self.needs_dial().then_some(self.dial_at),
         };
-        self.liveness.next(self.current_connection().is_some()).into_iter().chain(dial).min()
+        self.liveness.next_deadline(self.current_connection().is_some()).into_iter().chain(dial).min()
     }
 
     /// The newest established connection, even if the peer is suspect.

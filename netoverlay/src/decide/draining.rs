@@ -112,7 +112,7 @@ impl DrainingTasks {
     }
 
     /// The next deadline of any task.
-    pub fn next(&self) -> Option<Instant> {
+    pub fn next_deadline(&self) -> Option<Instant> {
         let arrives =
             self.leaving.values().filter(|arrived| self.updated_at.is_some_and(|seen| **arrived > seen));
         self.removed.values().map(|(_, until)| until).chain(arrives).min().copied()
@@ -151,11 +151,11 @@ mod tests {
         draining_tasks.update(tasks(&[3]), [], &BTreeSet::new(), now);
         assert_eq!(left(&draining_tasks), [task(2)]);
         let end = now + LINGER_PERIOD + BATCH_WINDOW;
-        assert_eq!(draining_tasks.next(), Some(now + IN_FLIGHT_TIMEOUT));
+        assert_eq!(draining_tasks.next_deadline(), Some(now + IN_FLIGHT_TIMEOUT));
         for (key, _) in draining_tasks.take_newly_draining() {
             draining_tasks.record_flushed(&key, now);
         }
-        assert_eq!(draining_tasks.next(), Some(end));
+        assert_eq!(draining_tasks.next_deadline(), Some(end));
         draining_tasks.update(tasks(&[]), [], &BTreeSet::new(), now + BATCH_WINDOW);
         assert_eq!(left(&draining_tasks), [task(2), task(3)], "and no longer if it is looked at again");
         draining_tasks.update(tasks(&[]), [], &BTreeSet::new(), end);
@@ -163,7 +163,7 @@ mod tests {
             left(&draining_tasks).is_empty(),
             "the two that have left shortly after each other are forgotten together"
         );
-        assert_eq!(draining_tasks.next(), None);
+        assert_eq!(draining_tasks.next_deadline(), None);
     }
 
     #[test]
@@ -188,7 +188,7 @@ mod tests {
         draining_tasks.update(tasks(&[2, 3]), leaving(), &BTreeSet::new(), now);
         assert!(closed(&draining_tasks).is_empty());
         assert_eq!(draining_tasks.take_newly_draining(), [(leaving()[0], Some(NodeId::new("2")))]);
-        assert_eq!(draining_tasks.next(), Some(now + IN_FLIGHT_TIMEOUT));
+        assert_eq!(draining_tasks.next_deadline(), Some(now + IN_FLIGHT_TIMEOUT));
         let soon = now + IN_FLIGHT_TIMEOUT / 10;
         draining_tasks.update(tasks(&[2, 3]), leaving(), &BTreeSet::new(), soon);
         assert!(closed(&draining_tasks).is_empty());
@@ -196,7 +196,7 @@ mod tests {
         draining_tasks.record_flushed(&leaving()[0], soon);
         assert_eq!(closed(&draining_tasks), [task(2)]);
         draining_tasks.update(tasks(&[2, 3]), leaving(), &BTreeSet::new(), soon);
-        assert_eq!((closed(&draining_tasks), draining_tasks.next()), (vec![task(2)], None));
+        assert_eq!((closed(&draining_tasks), draining_tasks.next_deadline()), (vec![task(2)], None));
     }
 
     #[test]
@@ -208,7 +208,7 @@ mod tests {
         draining_tasks.update(tasks(&[2, 3]), leaving(), &BTreeSet::new(), now);
         draining_tasks.update(tasks(&[2, 3]), leaving(), &BTreeSet::new(), now + IN_FLIGHT_TIMEOUT);
         assert_eq!(closed(&draining_tasks), [task(2)]);
-        assert_eq!(draining_tasks.next(), None);
+        assert_eq!(draining_tasks.next_deadline(), None);
         draining_tasks.update(tasks(&[3]), [], &BTreeSet::new(), now + IN_FLIGHT_TIMEOUT);
         assert_eq!(closed(&draining_tasks), [task(2)], "it stays so when it has ended");
     }

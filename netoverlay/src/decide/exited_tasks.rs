@@ -61,7 +61,7 @@ impl ExitedTasks {
     }
 
     /// When to prune next.
-    pub fn next(&self) -> Option<Instant> {
+    pub fn next_deadline(&self) -> Option<Instant> {
         self.0.values().min().copied()
     }
 }
@@ -138,7 +138,7 @@ mod tests {
         let (now, report) = (Instant::now(), table(&[FIRST]));
         let mut ended = ExitedTasks::default();
         ended.record_exit(&report, &NodeId::new("a"), (net(), FIRST), now);
-        assert_eq!(ended.next(), Some(now + CONFIRMATION_TIMEOUT));
+        assert_eq!(ended.next_deadline(), Some(now + CONFIRMATION_TIMEOUT));
         ended.prune(&report, now + CONFIRMATION_TIMEOUT / 2);
         assert!(ended.remove_from(report.clone()).services[0].backends.is_empty(), "refused, not tried");
         ended.prune(&report, now + CONFIRMATION_TIMEOUT);
@@ -156,6 +156,6 @@ mod tests {
             (net(), [10, 50, 0, 9].into()),
             Instant::now()
         ));
-        assert_eq!(ended.next(), None);
+        assert_eq!(ended.next_deadline(), None);
     }
 }

@@ -12,7 +12,7 @@ use std::{
 pub struct Limits {
     /// The maximum number of flows across all clients.
     pub flows: usize,
-    /// Per source address.
+    /// The maximum number of flows per source address.
     pub per_source: usize,
 }
 

@@ -47,11 +47,11 @@ pub struct Routes {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(usize)]
 pub enum DropReason {
-    /// Not a whole IPv4 packet.
+    /// The packet is not a complete IPv4 packet.
     Malformed,
-    /// A network that this node's table does not list.
+    /// The network is not in this node's table.
     UnknownNetwork,
-    /// A destination that no endpoint has.
+    /// No endpoint has the destination address.
     NoRoute,
     /// A packet from this node whose source is not one of its own endpoints.
     ForeignSource,
@@ -63,7 +63,7 @@ pub enum DropReason {
     PeerDown,
     /// An encrypted packet that fails authentication, is a replay, or uses a key from before a restart.
     Forged,
-    /// Larger than the path MTU to the peer.
+    /// The packet exceeds the path MTU to the peer.
     TooBig,
     /// The write to the device failed.
     Device,
@@ -193,12 +193,12 @@ impl Routes {
     }
 }
 
-/// Parses the source and destination addresses. `packet` can end after its headers; `whole` is its full length.
-fn parse_addresses(packet: &[u8], whole: usize) -> Result<(Ipv4Addr, Ipv4Addr), DropReason> {
+/// Parses the source and destination addresses. `packet` can end after its headers; `total_len` is its full length.
+fn parse_addresses(packet: &[u8], total_len: usize) -> Result<(Ipv4Addr, Ipv4Addr), DropReason> {
     let header: &[u8; 20] = packet.first_chunk().ok_or(DropReason::Malformed)?;
     let header_length = usize::from(header[0] & 15) * 4;
     let length = usize::from(u16::from_be_bytes([header[2], header[3]]));
-    if header[0] >> 4 != 4 || header_length < 20 || length < header_length || length != whole {
+    if header[0] >> 4 != 4 || header_length < 20 || length < header_length || length != total_len {
         return Err(DropReason::Malformed);
     }
     let address = |at: usize| Ipv4Addr::new(header[at], header[at + 1], header[at + 2], header[at + 3]);

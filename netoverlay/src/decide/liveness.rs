@@ -78,7 +78,7 @@ impl Liveness {
     }
 
     /// When to check again. Pings are due only while `connected`.
-    pub fn next(&self, connected: bool) -> Option<Instant> {
+    pub fn next_deadline(&self, connected: bool) -> Option<Instant> {
         let next_ping = connected.then(|| self.ping_at());
         let suspect = (!self.suspect).then(|| self.suspect_at());
         next_ping.into_iter().chain(suspect).min()
@@ -129,7 +129,7 @@ mod tests {
         let mut now = start;
         while peer.check(now).is_none() {
             pinged_at += u32::from(peer.should_ping(now));
-            now = peer.next(true).unwrap();
+            now = peer.next_deadline(true).unwrap();
         }
         assert_eq!(now, start + SUSPECT_AFTER);
         assert!(pinged_at >= 3, "asked {pinged_at} times");

@@ -24,7 +24,7 @@ pub const HOOK_FORWARD: u32 = 2;
 /// An nftables table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Table {
-    /// `inet`, `ip` or `ip6`.
+    /// The address family: `inet`, `ip` or `ip6`.
     pub family: String,
     /// Its name.
     pub name: String,

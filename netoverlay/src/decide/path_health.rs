@@ -3,12 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-/// Loss is measured over windows of this length, and reported after two bad ones in a row.
+/// Loss is measured over windows of this length, and reported after two consecutive bad windows.
 const WINDOW: Duration = Duration::from_secs(30);
 /// A window is bad if at least this many packets, and at least this percentage, were lost.
 const LOST_PACKETS_MIN: u64 = 3;
 const LOSS_PERCENT_MIN: u64 = 2;
-/// After a burst of loss, QUIC falls back to its smallest packets for a minute.
+/// How long the MTU must stay too small before it is reported. After a burst of loss, QUIC falls back to its smallest
+/// packets for a minute.
 const SMALL_MTU_MIN: Duration = Duration::from_secs(75);
 
 /// The counters of a working connection.

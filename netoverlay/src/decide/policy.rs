@@ -72,7 +72,7 @@ impl Policy {
         }
         let closed = |endpoint: &Endpoint| match &endpoint.service {
             None => network.isolated,
-            // Nothing listens there.
+            // Nothing listens on an HTTP gateway's address.
             Some(service) if **service == *GATEWAY_SERVICE => network.isolated,
             // The rules of a service that is gone, or has left the network, are no longer known.
             Some(service) => listed.get(&**service).copied().unwrap_or(true),
@@ -102,24 +102,26 @@ impl Policy {
     }
 
     /// Whether a task may open this connection to an address of the network.
-    pub fn allows(&self, opening: NewConnection) -> bool {
-        let Some(service) = self.protected_addresses.get(&opening.destination) else { return !self.isolated };
+    pub fn allows(&self, connection: NewConnection) -> bool {
+        let Some(service) = self.protected_addresses.get(&connection.destination) else {
+            return !self.isolated;
+        };
         let is_meant = |allow: &AllowRule| {
             let port = allow.port.map(|(protocol, port)| (protocol_number(protocol), port));
-            self.members.get(&allow.service).is_some_and(|members| members.contains(&opening.source))
-                && port.is_none_or(|port| port == (opening.protocol, opening.port))
+            self.members.get(&allow.service).is_some_and(|members| members.contains(&connection.source))
+                && port.is_none_or(|port| port == (connection.protocol, connection.port))
         };
         self.rules.get(service).is_some_and(|rules| rules.iter().any(is_meant))
     }
 
     /// Whether an existing connection must be closed because it is no longer allowed. A connection of a task that is
     /// leaving stays open, because no rule about it has changed.
-    pub fn must_close(&self, opening: NewConnection) -> bool {
+    pub fn must_close(&self, connection: NewConnection) -> bool {
         let leaves = |address: &Ipv4Addr| self.orphaned_tasks.contains(address);
-        self.protected_addresses.contains_key(&opening.destination)
-            && !leaves(&opening.destination)
-            && !leaves(&opening.source)
-            && !self.allows(opening)
+        self.protected_addresses.contains_key(&connection.destination)
+            && !leaves(&connection.destination)
+            && !leaves(&connection.source)
+            && !self.allows(connection)
     }
 }
 
@@ -204,9 +206,9 @@ mod tests {
         ];
         let (open, isolated) = (policy(false), policy(true));
         for (from, to, protocol, port, on_open, on_isolated) in table {
-            let opening = NewConnection { source: ip(from), destination: ip(to), protocol, port };
-            assert_eq!(open.allows(opening), on_open, "{opening:?}");
-            assert_eq!(isolated.allows(opening), on_isolated, "{opening:?} on an isolated network");
+            let connection = NewConnection { source: ip(from), destination: ip(to), protocol, port };
+            assert_eq!(open.allows(connection), on_open, "{connection:?}");
+            assert_eq!(isolated.allows(connection), on_isolated, "{connection:?} on an isolated network");
         }
     }
 
@@ -223,9 +225,13 @@ mod tests {
             (10, 99, 80, false),
         ];
         for (from, to, port, ends) in table {
-            let opening = NewConnection { source: ip(from), destination: ip(to), protocol: TCP, port };
+            let connection = NewConnection { source: ip(from), destination: ip(to), protocol: TCP, port };
             for isolated in [false, true] {
-                assert_eq!(policy(isolated).must_close(opening), ends, "{opening:?}, isolated: {isolated}");
+                assert_eq!(
+                    policy(isolated).must_close(connection),
+                    ends,
+                    "{connection:?}, isolated: {isolated}"
+                );
             }
         }
     }
@@ -240,9 +246,9 @@ mod tests {
         let endpoints = vec![task(20, "db"), task(250, GATEWAY_SERVICE)];
         let table = Table { endpoints, services: vec![db], ..Table::default() };
         let policy = Policy::new(&table, &Network::new(net(), ip(0), 24));
-        let opening = |port| NewConnection { source: ip(250), destination: ip(20), protocol: TCP, port };
-        assert!(policy.allows(opening(80)) && !policy.allows(opening(81)));
-        assert!(!policy.must_close(opening(81)));
+        let connection = |port| NewConnection { source: ip(250), destination: ip(20), protocol: TCP, port };
+        assert!(policy.allows(connection(80)) && !policy.allows(connection(81)));
+        assert!(!policy.must_close(connection(81)));
         assert!(
             !policy.protected_addresses.contains_key(&ip(250)),
             "without gateways, open networks need no rules"

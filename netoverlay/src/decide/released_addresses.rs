@@ -71,7 +71,7 @@ impl ReleasedAddresses {
     }
 
     /// When to prune next.
-    pub fn next(&self) -> Option<Instant> {
+    pub fn next_deadline(&self) -> Option<Instant> {
         self.released.values().map(|(_, until)| *until).min()
     }
 }
@@ -118,10 +118,10 @@ mod tests {
         assert_eq!(lingering(&former), [(2, "a".to_owned())]);
         // Another table does not extend the linger period.
         former.update(&table(&[(3, "b")], &["a", "b"]), now + LINGER_PERIOD / 2);
-        assert_eq!(former.next(), Some(now + LINGER_PERIOD));
+        assert_eq!(former.next_deadline(), Some(now + LINGER_PERIOD));
         assert!(!former.prune(now + LINGER_PERIOD / 2));
         assert!(former.prune(now + LINGER_PERIOD));
-        assert!(lingering(&former).is_empty() && former.next().is_none());
+        assert!(lingering(&former).is_empty() && former.next_deadline().is_none());
     }
 
     #[test]

@@ -34,15 +34,15 @@ pub const UDP: u8 = 17;
 /// One direction of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tuple {
-    /// Where packets come from.
+    /// The source address.
     pub source: IpAddr,
-    /// Where they go.
+    /// The destination address.
     pub destination: IpAddr,
     /// The IP protocol.
     pub protocol: u8,
-    /// 0 if the protocol has no ports.
+    /// The source port; 0 if the protocol has no ports.
     pub source_port: u16,
-    /// 0 if the protocol has no ports.
+    /// The destination port; 0 if the protocol has no ports.
     pub destination_port: u16,
 }
 
@@ -57,7 +57,7 @@ pub struct Connection {
     pub dnat: bool,
     /// Whether a reply has been seen.
     pub has_reply: bool,
-    /// Its mark.
+    /// The connection mark (`ct mark`).
     pub mark: u32,
     /// The reply tuple and the ID, as the kernel encoded them.
     raw_reply: Vec<u8>,

@@ -27,7 +27,7 @@ const NLA_F_NESTED: u16 = 0x8000;
 const NLA_TYPE_MASK: u16 = 0x3fff;
 
 const HEADER_LEN: usize = 16;
-/// Large enough for whole-table transactions; the kernel accounts it only when used.
+/// The socket buffer size, large enough for whole-table transactions. The kernel charges only for what is used.
 const BUFFER_LEN: libc::c_int = 32 << 20;
 const READ_LEN: usize = 64 << 10;
 

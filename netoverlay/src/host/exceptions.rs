@@ -19,7 +19,7 @@ use crate::{
     network::uplink::{HOST_PREFIX, POOL, POOL_PREFIX_LEN, is_uplink},
 };
 
-/// `firewall-cmd` waits while firewalld reloads.
+/// The timeout for a firewall command. `firewall-cmd` blocks while firewalld reloads.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const OUTPUT_MAX_BYTES: u64 = 16 << 20;
 const OWN_RULE_SUFFIX: &str = " -m comment --comment rswarm -j ACCEPT";

@@ -25,7 +25,7 @@ pub struct Subnet {
     pub address: Ipv4Addr,
     /// The length of its prefix in bits.
     pub prefix_len: u8,
-    /// The interface that leads there, if there is exactly one.
+    /// The interface that leads to the subnet, if there is exactly one.
     pub interface: Option<String>,
 }
 

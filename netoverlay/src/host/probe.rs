@@ -41,7 +41,7 @@ pub enum Egress {
     },
     /// Packets to this target would not take the normal egress path.
     Untestable {
-        /// Why not.
+        /// The reason why the target cannot be tested.
         reason: &'static str,
     },
 }

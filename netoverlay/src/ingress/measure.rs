@@ -37,7 +37,7 @@ pub struct Throughput {
 }
 
 impl Throughput {
-    /// In bits per second.
+    /// The throughput in bits per second.
     pub fn bits_per_second(&self) -> u64 {
         let micros = self.elapsed.as_micros().max(1);
         u64::try_from(u128::from(self.bytes) * 8_000_000 / micros).unwrap_or(u64::MAX)
@@ -57,14 +57,14 @@ pub enum MeasureError {
     Declined,
     /// The peer did not respond.
     #[error("no response within {} s", PEER_TIMEOUT.as_secs())]
-    Silent,
+    Timeout,
 }
 
 /// Measures the throughput to `peer`.
 pub(crate) async fn measure(mesh: &Mesh, peer: NodeId) -> Result<Throughput, MeasureError> {
     let Stream { mut sender, mut receiver, .. } = mesh.open(peer).await?;
     sender.send(stream_header::measure_request()).await.map_err(|_| MeasureError::Declined)?;
-    let ready = timeout(PEER_TIMEOUT, receiver.receive()).await.map_err(|_| MeasureError::Silent)?;
+    let ready = timeout(PEER_TIMEOUT, receiver.receive()).await.map_err(|_| MeasureError::Timeout)?;
     match ready {
         Ok(Some(status)) if *status == [stream_header::CONNECTED] => {}
         _ => return Err(MeasureError::Declined),
@@ -72,10 +72,10 @@ pub(crate) async fn measure(mesh: &Mesh, peer: NodeId) -> Result<Throughput, Mea
     let response = timeout(PEER_TIMEOUT, read_result(&mut receiver));
     let response = tokio::select! {
         response = response => response,
-        // This never completes.
+        // `send_load` never completes.
         response = send_load(&mut sender) => response,
     };
-    response.map_err(|_| MeasureError::Silent)?.ok_or(MeasureError::Declined)
+    response.map_err(|_| MeasureError::Timeout)?.ok_or(MeasureError::Declined)
 }
 
 /// Sends data for as long as the peer reads it, and then waits forever.

@@ -32,9 +32,9 @@ const DIRECT_CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// A connection of a gateway to a task.
 pub enum TaskConnection {
     /// The socket is connected to the task, and no longer depends on the daemon.
-    Here(TcpStream),
+    Local(TcpStream),
     /// The task is on another node, and the daemon relays the connection.
-    There(RelayedStream),
+    Remote(RelayedStream),
 }
 
 /// A stream to a task on another node.
@@ -43,30 +43,30 @@ pub struct RelayedStream(Stream);
 /// Why a connection to a task failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReachError {
-    /// The table names no such port.
+    /// The port is not a routed port in the table.
     #[error("no route to this task and port")]
     Unknown,
     /// The task did not respond.
     #[error("connection timed out")]
-    Silent,
+    Timeout,
     /// The connection to a local task failed.
     #[error(transparent)]
-    Here(#[from] io::Error),
+    Local(#[from] io::Error),
     /// The task's node cannot be reached.
     #[error(transparent)]
-    Cut(#[from] OpenError),
+    NodeUnreachable(#[from] OpenError),
     /// The task on another node refused the connection.
     #[error("connection refused")]
-    There,
+    RemoteRefused,
 }
 
 impl ReachError {
     /// `true` if the task refused the connection, `false` if the task is currently unreachable.
     pub fn is_rejection(&self) -> bool {
         match self {
-            Self::Here(error) => error.kind() == io::ErrorKind::ConnectionRefused,
-            Self::There => true,
-            Self::Unknown | Self::Silent | Self::Cut(_) => false,
+            Self::Local(error) => error.kind() == io::ErrorKind::ConnectionRefused,
+            Self::RemoteRefused => true,
+            Self::Unknown | Self::Timeout | Self::NodeUnreachable(_) => false,
         }
     }
 }
@@ -119,22 +119,22 @@ impl Ingress {
         let _ = timeout(CONNECT_TIMEOUT, has_routes).await;
         let node = node_of(&self.view.borrow().table, network, task).ok_or(ReachError::Unknown)?;
         if let Some(connected) = self.connect_directly(network, task).await {
-            return Ok(TaskConnection::Here(connected));
+            return Ok(TaskConnection::Local(connected));
         }
         let client = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         if node == self.node {
             let connected = timeout(CONNECT_TIMEOUT, self.connector.connect(network, client, task)).await;
-            return Ok(TaskConnection::Here(connected.map_err(|_| ReachError::Silent)??));
+            return Ok(TaskConnection::Local(connected.map_err(|_| ReachError::Timeout)??));
         }
         let request = Request { protocol: Protocol::Tcp, network, target: task, client };
         let opened = timeout(CONNECT_TIMEOUT, self.open_remote_stream(&node, request))
             .await
-            .map_err(|_| ReachError::Silent)?;
+            .map_err(|_| ReachError::Timeout)?;
         let stream = opened.map_err(|error| match error {
-            Unreachable::Open(error) => ReachError::Cut(error),
-            Unreachable::Reset(_) | Unreachable::Refused => ReachError::There,
+            Unreachable::Open(error) => ReachError::NodeUnreachable(error),
+            Unreachable::Reset(_) | Unreachable::Refused => ReachError::RemoteRefused,
         })?;
-        Ok(TaskConnection::There(RelayedStream(stream)))
+        Ok(TaskConnection::Remote(RelayedStream(stream)))
     }
 }
 

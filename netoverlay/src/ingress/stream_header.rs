@@ -24,9 +24,9 @@ const MEASURE: u8 = 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StreamHeader {
     /// The sender requests a connection to a task on behalf of a client.
-    Reach(Request),
+    Connect(Request),
     /// A task on the sending node has exited.
-    Ended(NetworkId, Ipv4Addr),
+    TaskExited(NetworkId, Ipv4Addr),
     /// The sender wants to measure its throughput to this node.
     Measure,
 }
@@ -35,7 +35,7 @@ impl StreamHeader {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let kind = *bytes.get(1)?;
         if kind != TASK_EXITED && kind != MEASURE {
-            return Request::decode(bytes).map(Self::Reach);
+            return Request::decode(bytes).map(Self::Connect);
         }
         if bytes.len() != Request::LENGTH || bytes[0] != VERSION {
             return None;
@@ -44,7 +44,7 @@ impl StreamHeader {
             return Some(Self::Measure);
         }
         let mut bytes = &bytes[2..];
-        Some(Self::Ended(NetworkId::new(bytes.get_u32())?, Ipv4Addr::from(bytes.get_u32())))
+        Some(Self::TaskExited(NetworkId::new(bytes.get_u32())?, Ipv4Addr::from(bytes.get_u32())))
     }
 
     /// Reads one message; the peer sends nothing more before the response.
@@ -131,7 +131,10 @@ mod tests {
     fn an_exit_notice_round_trips() {
         let network = NetworkId::new(0xabcdef).unwrap();
         let notice = exit_notice(network, [10, 50, 0, 2].into());
-        assert_eq!(StreamHeader::decode(&notice), Some(StreamHeader::Ended(network, [10, 50, 0, 2].into())));
+        assert_eq!(
+            StreamHeader::decode(&notice),
+            Some(StreamHeader::TaskExited(network, [10, 50, 0, 2].into()))
+        );
         assert_eq!(StreamHeader::decode(&notice[..10]), None);
         assert_eq!(StreamHeader::decode(&measure_request()), Some(StreamHeader::Measure));
     }

@@ -35,7 +35,7 @@ use crate::{
     view::View,
 };
 
-/// Bytes read at once.
+/// The size of the read buffer, in bytes.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// How long a client waits for disconnected nodes to reconnect, if no connected node has a task that accepts.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -69,8 +69,8 @@ struct FailedAttempt {
 
 /// The task side of a relayed connection.
 enum Upstream {
-    Here(TcpStream),
-    There(Stream),
+    Local(TcpStream),
+    Remote(Stream),
 }
 
 /// The two ends of a client's connection.
@@ -194,8 +194,8 @@ impl Ingress {
     /// byte, another task can take the connection over.
     async fn first_event_of(&self, client: &TcpStream, node: &NodeId, upstream: &mut Upstream) -> FirstEvent {
         let Stream { receiver, round_trip, .. } = match upstream {
-            Upstream::There(stream) => stream,
-            Upstream::Here(task) => {
+            Upstream::Remote(stream) => stream,
+            Upstream::Local(task) => {
                 let (mut its, mut ours) = ([0], [0]);
                 return tokio::select! {
                     biased;
@@ -323,18 +323,18 @@ impl Ingress {
         };
         let mut upstream = if backend.node == self.node {
             let task = self.connector.connect(port.network, call.from, target).await;
-            Upstream::Here(task.map_err(|source| error(&source))?)
+            Upstream::Local(task.map_err(|source| error(&source))?)
         } else {
             let (network, client) = (port.network, call.from);
             let request = Request { protocol: Protocol::Tcp, network, target, client };
             let stream = self.open_remote_stream(&backend.node, request).await;
-            Upstream::There(stream.map_err(|source| {
+            Upstream::Remote(stream.map_err(|source| {
                 let was_disconnected = matches!(source, Unreachable::Open(OpenError::NotConnected));
                 FailedAttempt { was_disconnected, ..error(&source) }
             })?)
         };
         if port.proxy_protocol {
-            // Sent at once, because a task that speaks first waits for this header.
+            // Send the PROXY header immediately, because a task that speaks first waits for it.
             let header = proxy::encode_header(call.from, call.to).into();
             upstream.send_bytes(header).await.map_err(|source| error(&source))?;
         }
@@ -385,15 +385,15 @@ impl Ingress {
 impl Upstream {
     async fn send_bytes(&mut self, bytes: Bytes) -> io::Result<()> {
         match self {
-            Self::Here(task) => task.write_all(&bytes).await,
-            Self::There(stream) => stream.sender.send(bytes).await.map_err(io::Error::other),
+            Self::Local(task) => task.write_all(&bytes).await,
+            Self::Remote(stream) => stream.sender.send(bytes).await.map_err(io::Error::other),
         }
     }
 
     async fn join(self, mut client: TcpStream) {
         let mut task = match self {
-            Self::There(stream) => return join(client, stream).await,
-            Self::Here(task) => task,
+            Self::Remote(stream) => return join(client, stream).await,
+            Self::Local(task) => task,
         };
         let _ = task.set_nodelay(true);
         if tokio::io::copy_bidirectional_with_sizes(

@@ -300,7 +300,7 @@ async fn relay_local(client: Client<'_>, mut waiting: mpsc::Receiver<Bytes>, tas
         tokio::select! {
             () = sleep_until(idle_at) => return,
             data = waiting.recv() => {
-                // Without a sender, the flow was evicted.
+                // A closed channel means that the flow was evicted.
                 let Some(data) = data else { return };
                 if task.send(&data[LENGTH_PREFIX_LEN..]).await.is_err() {
                     return;

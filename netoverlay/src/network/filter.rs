@@ -84,7 +84,7 @@ pub(super) fn build_table(spec: &Spec, backends: &Backends) -> Table {
             Statement::Is(Field::SocketTransparent, Value::Byte(1)),
             Statement::SetMark(TRANSPARENT_MARK),
         ]),
-        // Only the first packet, because connections to draining tasks stay open.
+        // Match only the first packet, because connections to draining tasks stay open.
         Rule(vec![
             Statement::In(vec![Field::IpDestination], "empty".to_owned()),
             Statement::AnyOf(Field::CtState, ct::NEW),

@@ -86,9 +86,9 @@ impl Sandbox {
 
     /// Opens DNS sockets inside the namespace, and redirects packets for port 53 of [`NAME_SERVER`] to them. Port 53
     /// itself stays free for the container's own DNS server. A repeated call, such as by a new daemon, replaces the
-    /// sockets unless the old sockets are passed in `left`.
-    pub fn open_dns(&self, left: Option<DnsSockets>) -> Result<DnsSockets> {
-        let are_left = left.is_some();
+    /// sockets unless the old sockets are passed in `inherited`.
+    pub fn open_dns(&self, inherited: Option<DnsSockets>) -> Result<DnsSockets> {
+        let is_inherited = inherited.is_some();
         let open = || -> io::Result<DnsSockets> {
             let udp = UdpSocket::bind((NAME_SERVER, 0))?;
             let tcp = TcpListener::bind((NAME_SERVER, 0))?;
@@ -96,7 +96,7 @@ impl Sandbox {
             tcp.set_nonblocking(true)?;
             Ok(DnsSockets { udp, tcp })
         };
-        let sockets = match left {
+        let sockets = match inherited {
             Some(sockets) => sockets,
             None => {
                 self.netns.run(open)?.map_err(error_context("open sockets for DNS queries", &self.netns))?
@@ -109,10 +109,10 @@ impl Sandbox {
         };
         let table = dns_table(port(sockets.udp.local_addr())?, port(sockets.tcp.local_addr())?);
         let nft = Nft::open(&self.netns)?;
-        let had_others = nft.tables()?.contains(&(Family::Ip, DNS_TABLE.to_owned()));
+        let had_dns_table = nft.tables()?.contains(&(Family::Ip, DNS_TABLE.to_owned()));
         nft.replace(&Ruleset { tables: vec![table] })?;
         // Deleting conntrack entries scans all namespaces, so skip it for a new namespace, which has no entries.
-        if had_others && !are_left {
+        if had_dns_table && !is_inherited {
             forget_connections_to(&self.netns, NAME_SERVER)?;
         }
         Ok(sockets)

@@ -19,9 +19,9 @@ use crate::device::{
 const NETWORK_SIDE_LINK: &str = "up0";
 /// The name prefix for the host's end of each veth.
 pub(crate) const HOST_PREFIX: &str = "ru";
-/// The network's table.
+/// The name of the nftables table in the network's namespace.
 const NETWORK_SIDE_TABLE: &str = "rswarm_uplink";
-/// Addresses between host and networks, in pairs: 169.254.128.0/19, which no cloud provider uses.
+/// The address pool for uplinks, allocated in pairs: 169.254.128.0/19, which no cloud provider uses.
 pub(crate) const POOL: Ipv4Addr = Ipv4Addr::new(169, 254, 128, 0);
 pub(crate) const POOL_PREFIX_LEN: u8 = 19;
 
@@ -35,41 +35,41 @@ pub struct Uplink {
 }
 
 impl Uplink {
-    /// Creates or repairs the uplink of the network whose links are `near`.
-    pub async fn ensure(&self, near: &Links, mtu: u32) -> Result<()> {
-        self.connect(near, mtu, false).await
+    /// Creates or repairs the uplink of the network whose links are `network_links`.
+    pub async fn ensure(&self, network_links: &Links, mtu: u32) -> Result<()> {
+        self.connect(network_links, mtu, false).await
     }
 
     /// Creates an uplink for a probe. Its addresses come from the end of the pool, to avoid racing with a daemon.
-    pub(crate) async fn ensure_transient(&self, near: &Links) -> Result<()> {
-        self.connect(near, 1280, true).await
+    pub(crate) async fn ensure_transient(&self, network_links: &Links) -> Result<()> {
+        self.connect(network_links, 1280, true).await
     }
 
-    async fn connect(&self, near: &Links, mtu: u32, from_end: bool) -> Result<()> {
+    async fn connect(&self, network_links: &Links, mtu: u32, from_end: bool) -> Result<()> {
         let host = Links::open(&self.host)?;
         let name = self.link_name();
-        host.ensure_veth(&name, mtu, NETWORK_SIDE_LINK, near).await?;
+        host.ensure_veth(&name, mtu, NETWORK_SIDE_LINK, network_links).await?;
         let (host_end, near_end) = match link_addresses(&host, &name).await? {
             Some(pair) => pair,
             None => self.free_pair(&host, from_end).await?,
         };
         host.ensure_address(&name, host_end.into(), 31).await?;
-        near.ensure_address(NETWORK_SIDE_LINK, near_end.into(), 31).await?;
+        network_links.ensure_address(NETWORK_SIDE_LINK, near_end.into(), 31).await?;
         host.set_up(&name).await?;
-        near.set_up(NETWORK_SIDE_LINK).await?;
-        near.ensure_route(&Route::default_via(host_end.into())).await?;
+        network_links.set_up(NETWORK_SIDE_LINK).await?;
+        network_links.ensure_route(&Route::default_via(host_end.into())).await?;
 
-        Nft::open(near.netns())?.ensure_table(&masquerade_table(
+        Nft::open(network_links.netns())?.ensure_table(&masquerade_table(
             NETWORK_SIDE_TABLE,
             Statement::Is(Field::OutputLink, Value::Link(NETWORK_SIDE_LINK.to_owned())),
         ))?;
         Ok(())
     }
 
-    /// Removes the uplink, if it exists. `near` are the links of the network, if the network remains.
-    pub async fn remove(&self, near: Option<&Links>) -> Result<()> {
-        if let Some(near) = near {
-            Nft::open(near.netns())?.remove(Family::Ip, NETWORK_SIDE_TABLE)?;
+    /// Removes the uplink, if it exists. Pass `network_links` if the network remains.
+    pub async fn remove(&self, network_links: Option<&Links>) -> Result<()> {
+        if let Some(network_links) = network_links {
+            Nft::open(network_links.netns())?.remove(Family::Ip, NETWORK_SIDE_TABLE)?;
         }
         Links::open(&self.host)?.delete(&self.link_name()).await
     }

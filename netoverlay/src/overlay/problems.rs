@@ -26,7 +26,7 @@ const HTTPS: u16 = 443;
 /// A current problem of this node's overlay.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
-    /// Its subject.
+    /// The kind of problem, and what it affects.
     pub kind: ProblemKind,
     /// The symptom and its cause. It does not name this node, and names peers by address.
     pub message: String,

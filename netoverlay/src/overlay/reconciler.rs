@@ -95,7 +95,7 @@ pub(super) struct Reconciler {
     pub reconcile_at: Instant,
 }
 
-/// The messages that the owner receives from the other parts.
+/// The messages that the reconciler receives from the overlay's other components.
 pub(super) struct Inbox {
     pub peers: mpsc::UnboundedReceiver<peer::Event>,
     pub ports: mpsc::UnboundedReceiver<PortEvent>,
@@ -122,8 +122,11 @@ impl Reconciler {
 
     async fn listen(&mut self, calls: &mut mpsc::Receiver<Call>, inbox: &mut Inbox) {
         loop {
-            let pruned_at =
-                [self.exited_tasks.next(), self.draining_tasks.next(), self.released_addresses.next()];
+            let pruned_at = [
+                self.exited_tasks.next_deadline(),
+                self.draining_tasks.next_deadline(),
+                self.released_addresses.next_deadline(),
+            ];
             let pruned_at = pruned_at.into_iter().flatten().min();
             let pruned_at = pruned_at.map_or(self.reconcile_at, Instant::from_std);
             tokio::select! {
@@ -346,7 +349,7 @@ impl Reconciler {
             self.view.send_modify(|view| view.suspects = Arc::new(suspects));
             self.render().await;
         } else if matches!(event, peer::Event::Connected(_)) {
-            // Another part may wait for this change.
+            // Wake any component that is waiting for this change.
             self.view.send_modify(|_| ());
         }
         self.emit(Event::Peer(event));

@@ -88,7 +88,7 @@ pub enum Event {
     Recovered(NodeId),
     /// A connection was rejected.
     Refused {
-        /// Its address.
+        /// The remote address.
         from: SocketAddr,
         /// The reason.
         why: String,
@@ -168,7 +168,7 @@ pub enum StartError {
     /// The socket could not be bound.
     #[error("cannot listen on UDP {listen}; is another daemon using the port?")]
     Listen {
-        /// The wanted address.
+        /// The requested listen address.
         listen: SocketAddr,
         /// The OS error.
         source: io::Error,
@@ -306,7 +306,7 @@ impl Mesh {
         let (reply, mut back) = mpsc::channel(1);
         loop {
             self.0.wake.send(Command::Barrier(node.clone(), reply.clone()));
-            // Earlier barriers may still come back.
+            // Earlier barriers may still be acknowledged.
             if let Ok(acknowledged) = tokio::time::timeout(BARRIER_RETRY_INTERVAL, back.recv()).await {
                 return acknowledged.unwrap_or(false);
             }

@@ -26,7 +26,7 @@ const KIND_SEALED: u8 = 1;
 const KIND_UNKNOWN_KEY: u8 = 2;
 
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-rswarm-overlay-packet";
-/// Bytes of a key, and of a nonce.
+/// The length of a key and of a nonce, in bytes.
 const KEY_LEN: usize = 16;
 /// The size of the key material, in bytes.
 pub const KEY_MATERIAL_LEN: usize = 2 * KEY_LEN;
@@ -51,14 +51,14 @@ const OFFERED_MAX: u32 = 3;
 /// A non-QUIC datagram, classified by its header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OuterPacket {
-    /// A packet sealed with that key.
+    /// A packet sealed with the key `index`.
     Sealed {
         /// The key's number.
         index: u32,
         /// The packet's number.
         packet: u32,
     },
-    /// The sender does not have that key (any more). This message is not authenticated.
+    /// The sender does not have the key `index`, or no longer has it. This message is not authenticated.
     Unknown {
         /// The key's number.
         index: u32,
@@ -154,9 +154,9 @@ struct SealingKey {
 /// An offer that is due.
 #[derive(Debug, PartialEq, Eq)]
 pub enum DueOffer {
-    /// The same offer again.
+    /// Resend the previous offer.
     Again(KeyOffer),
-    /// An offer of another key.
+    /// Offer a new key.
     Another,
 }
 

@@ -138,9 +138,9 @@ impl Drop for Receiver {
 /// Both halves of a stream.
 #[derive(Debug)]
 pub struct Stream {
-    /// To the peer.
+    /// The half that sends to the peer.
     pub sender: Sender,
-    /// From the peer.
+    /// The half that receives from the peer.
     pub receiver: Receiver,
     /// The round trip to the peer, as last measured when the stream was opened.
     pub round_trip: Duration,

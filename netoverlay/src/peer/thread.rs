@@ -282,7 +282,7 @@ impl Driver {
 
     /// Executes the pending commands, up to the first stop command.
     fn execute_commands(&mut self, now: Instant) {
-        // One at a time, so that a command that panics does not lose the commands queued after it.
+        // Take commands one at a time, so that a panic does not lose the commands that are still queued.
         while let Some(command) = self.pending.pop_front() {
             match command {
                 Command::Routes(routes) => self.set_routes(routes, now),

@@ -73,7 +73,7 @@ pub(super) fn endpoint_config(secret: Option<[u8; 32]>, underlay: Underlay) -> E
         config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)));
         config.reset_key(Arc::new(key));
     }
-    // So that QUIC packets can be distinguished from those sealed without QUIC.
+    // Keep the QUIC bit fixed, to distinguish QUIC packets from packets sealed outside of QUIC.
     config.grease_quic_bit(false);
     config.max_udp_payload_size(underlay.payload_max()).expect("a link carries what QUIC needs");
     config

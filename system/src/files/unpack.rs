@@ -85,7 +85,7 @@ struct Base {
 const DIRECTORY_MTIMES_MAX: usize = 512;
 
 impl Base {
-    /// `entry` is the archive's first entry.
+    /// Determines the base directory to unpack into. `entry` is the archive's first entry.
     fn find(root: &Root, path: &Path, target: &Target, entry: &Entry) -> io::Result<Self> {
         let (root, ids) = (&root.directory, root.ids);
         let is_directory = entry.kind == Kind::Directory;

@@ -23,7 +23,7 @@ pub struct Usage {
     pub memory_bytes: u64,
     /// The memory limit, if there is one.
     pub memory_limit_bytes: Option<u64>,
-    /// Processes and threads.
+    /// The number of processes and threads.
     pub pids: u64,
     /// The number of OOM-killed processes.
     pub oom_kills: u64,
@@ -121,26 +121,26 @@ pub struct UsageReader<'a> {
 }
 
 impl Cgroup {
-    /// Reads the usage of this cgroup through the files in `open`, which stay open.
-    pub fn into_usage_reader<'a>(&'a self, open: &'a mut OpenFiles) -> UsageReader<'a> {
+    /// Creates a reader for this cgroup's usage. The control files are cached in `open`.
+    pub fn usage_reader<'a>(&'a self, open: &'a mut OpenFiles) -> UsageReader<'a> {
         UsageReader { cgroup: self, open, text: Vec::new() }
     }
 
     /// The resources in use now; zero where the kernel does not report them.
     pub fn usage(&self) -> Usage {
         let mut open = OpenFiles::default();
-        let mut meter = self.into_usage_reader(&mut open);
-        Usage { pressure: meter.pressure(), ..meter.usage() }
+        let mut usage_reader = self.usage_reader(&mut open);
+        Usage { pressure: usage_reader.pressure(), ..usage_reader.usage() }
     }
 
     /// Whether all processes in the cgroup are frozen.
     pub fn is_frozen(&self) -> bool {
-        self.into_usage_reader(&mut OpenFiles::default()).is_frozen()
+        self.usage_reader(&mut OpenFiles::default()).is_frozen()
     }
 
     /// The number of OOM-killed processes in this cgroup.
     pub fn oom_kill_count(&self) -> u64 {
-        self.into_usage_reader(&mut OpenFiles::default()).oom_kill_count()
+        self.usage_reader(&mut OpenFiles::default()).oom_kill_count()
     }
 
     /// The number of forks that failed because of a PID limit, and this cgroup's limit (`u64::MAX` if unlimited).

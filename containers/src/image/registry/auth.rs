@@ -10,9 +10,9 @@ const HEADER_MAX: usize = 8 << 10;
 /// An authentication challenge from a registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Challenge {
-    /// `basic`, `bearer`, …, in lower case.
+    /// The authentication scheme in lower case, such as `basic` or `bearer`.
     pub scheme: String,
-    /// `realm`, `service`, `scope`, …, with names in lower case.
+    /// The parameters, such as `realm`, `service` and `scope`, with names in lower case.
     pub params: BTreeMap<String, String>,
 }
 

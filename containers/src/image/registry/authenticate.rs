@@ -32,7 +32,7 @@ impl RepositoryClient {
         }
         match (offer("basic"), self.current_credentials()) {
             (Some(_), Credentials::Basic { username, password }) => Ok(basic_auth_header(username, password)),
-            _ => Err(self.error_message(response, false).await),
+            _ => Err(self.response_error(response, false).await),
         }
     }
 
@@ -71,7 +71,7 @@ impl RepositoryClient {
             }
         };
         if !response.status().is_success() {
-            return Err(self.error_message(response, false).await);
+            return Err(self.response_error(response, false).await);
         }
         let reply = self.http.read(response.into_body(), SMALL_BODY_MAX).await?;
         auth::parse_token(&reply)

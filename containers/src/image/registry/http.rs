@@ -44,17 +44,17 @@ impl HttpClient {
         Ok(Self { client, idle_timeout: registries.idle_timeout })
     }
 
-    /// Sends a request, and waits for the response headers. `more` extends the timeout for a large body.
+    /// Sends a request, and waits for the response headers. `extra_time` extends the timeout for a large body.
     pub async fn send(
         &self,
         request: Request<Body>,
-        more: Duration,
+        extra_time: Duration,
     ) -> Result<Response<Incoming>, RequestError> {
-        match tokio::time::timeout(self.idle_timeout + more, self.client.request(request)).await {
+        match tokio::time::timeout(self.idle_timeout + extra_time, self.client.request(request)).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) if error.is_connect() => Err(RequestError::Unreachable {
                 error_message: format_error_chain(&error),
-                closed: is_closed(&error),
+                closed: is_connection_refused(&error),
             }),
             Ok(Err(error)) => Err(RequestError::Interrupted(format_error_chain(&error))),
             Err(_) => Err(self.timeout_error()),
@@ -116,7 +116,7 @@ fn format_error_chain(error: &dyn std::error::Error) -> String {
 }
 
 /// Whether the error was caused by a refused connection.
-fn is_closed(error: &(dyn std::error::Error + 'static)) -> bool {
+fn is_connection_refused(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut cause = Some(error);
     while let Some(error) = cause {
         let system = error.downcast_ref::<io::Error>();

@@ -52,7 +52,7 @@ const MANIFEST_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, applic
 /// A client for one repository of a registry, used by one pull or push.
 pub struct RepositoryClient {
     http: HttpClient,
-    /// `https://host`, without a slash at the end.
+    /// The registry's URL, such as `https://host`, without a trailing slash.
     base_url: String,
     repository: String,
     /// The requested permissions: `pull`, or `pull,push`.
@@ -275,7 +275,7 @@ impl RepositoryClient {
                         .authorization()
                         .is_some_and(|authorization| authorization.as_bytes().starts_with(b"Bearer "));
                     return Err(self
-                        .error_message(response, has_token || status == StatusCode::FORBIDDEN)
+                        .response_error(response, has_token || status == StatusCode::FORBIDDEN)
                         .await);
                 }
             }
@@ -293,7 +293,7 @@ impl RepositoryClient {
     }
 
     /// Converts an error response. `is_authenticated` says whether the credentials themselves were accepted before.
-    async fn error_message(&self, response: Response<Incoming>, is_authenticated: bool) -> RequestError {
+    async fn response_error(&self, response: Response<Incoming>, is_authenticated: bool) -> RequestError {
         let status = response.status();
         let after = retry_after::parse_retry_after(response.headers());
         let retry_hint = after.map_or(String::new(), |seconds| format!("; retry after {seconds} s"));

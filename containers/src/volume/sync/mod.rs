@@ -45,7 +45,7 @@ pub struct Entry {
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
-    /// Seconds and nanoseconds.
+    /// The modification time, in seconds and nanoseconds.
     pub mtime: (i64, u32),
     pub size: u64,
     pub device: u64,

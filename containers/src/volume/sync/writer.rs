@@ -77,7 +77,7 @@ impl Writer {
                 self.close_file()?;
                 let (parent, name) = split(&path)?;
                 match self.open_directory(parent) {
-                    // It was already removed with its parent directory.
+                    // The file was already removed with its parent directory.
                     Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(()),
                     parent => self.remove(&*parent?, name).map_err(|error| error_with_path(&path, error)),
                 }

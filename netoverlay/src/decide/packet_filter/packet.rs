@@ -22,9 +22,9 @@ pub struct Interface {
 /// A hypothetical packet to evaluate the rules against.
 #[derive(Debug, Clone)]
 pub struct Packet {
-    /// Its address family.
+    /// Whether the packet is IPv6 rather than IPv4.
     pub is_ipv6: bool,
-    /// Where it arrives.
+    /// The input interface.
     pub input: Interface,
     /// The output interface, if the packet is forwarded.
     pub output: Option<Interface>,

@@ -42,7 +42,7 @@ pub struct Link {
     pub mtu: u32,
     /// Whether it is administratively up, regardless of carrier.
     pub up: bool,
-    /// `veth`, `bridge`, `tun`; empty for real hardware and the loopback.
+    /// The link type, such as `veth`, `bridge` or `tun`; empty for physical devices and the loopback.
     pub kind: String,
     /// The index of the bridge to which this link is attached.
     pub controller: Option<u32>,
@@ -358,7 +358,7 @@ impl Links {
         self.modify_link(name, verb, body).await
     }
 
-    /// `body` receives the link's index.
+    /// Modifies link `name`. `body` writes the request, and receives the link's index.
     async fn modify_link(&self, name: &str, verb: &str, body: impl FnOnce(&mut Writer, u32)) -> Result<()> {
         let index = self.get(name).await?.index;
         self.change(libc::RTM_SETLINK, 0, format!("{verb} link {name}"), |writer| body(writer, index)).await

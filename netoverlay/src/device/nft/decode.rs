@@ -169,7 +169,8 @@ fn decode_verdict(data: &[u8]) -> Option<Verdict> {
     })
 }
 
-/// `None` for a catch-all element, which has no key, and for a range of concatenated keys.
+/// Decodes a set element. Returns `None` for a catch-all element, which has no key, and for a range of concatenated
+/// keys.
 fn decode_element(found: &[u8]) -> Option<Element> {
     const KEY_END: u16 = 10;
     let key = attribute(attribute(found, 1)?, 1).filter(|_| attribute(found, KEY_END).is_none())?.to_vec();

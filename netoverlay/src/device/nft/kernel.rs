@@ -16,11 +16,11 @@ use crate::device::{
 /// The size of a packet filter, over all tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FilterSize {
-    /// Tables.
+    /// The number of tables.
     pub tables: usize,
-    /// Chains.
+    /// The number of chains.
     pub chains: usize,
-    /// Rules.
+    /// The number of rules.
     pub rules: usize,
     /// Sets and maps, including anonymous ones.
     pub sets: usize,

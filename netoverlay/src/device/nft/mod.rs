@@ -97,13 +97,13 @@ impl Base {
 
 /// The standard priorities of base chains.
 pub mod priority {
-    /// Sets marks for policy routing.
+    /// The priority for setting policy routing marks.
     pub const MANGLE: i32 = -150;
-    /// Destination addresses are rewritten.
+    /// The priority for destination NAT.
     pub const DSTNAT: i32 = -100;
-    /// Accept or drop.
+    /// The priority for filtering.
     pub const FILTER: i32 = 0;
-    /// Source addresses are rewritten.
+    /// The priority for source NAT.
     pub const SRCNAT: i32 = 100;
 }
 
@@ -141,7 +141,7 @@ pub enum Field {
     IpDestination,
     Ip6Source,
     Ip6Destination,
-    /// TCP, UDP, … as their IP protocol number.
+    /// The IP protocol number, such as TCP's or UDP's.
     Protocol,
     /// The TCP or UDP source port; match [`Field::Protocol`] first.
     SourcePort,
@@ -151,9 +151,9 @@ pub enum Field {
     OutputLink,
     Mark,
     CtMark,
-    /// Bits: [`ct`].
+    /// The conntrack state; see [`ct`] for the bits.
     CtState,
-    /// Bits: [`ct`].
+    /// The conntrack status; see [`ct`] for the bits.
     CtStatus,
     /// The conntrack direction: 0 for original, 1 for reply.
     CtDirection,

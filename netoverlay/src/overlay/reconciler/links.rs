@@ -119,7 +119,7 @@ impl Reconciler {
                 attached => attached?,
             }
         }
-        // Done before the container can send, so that no packet meets a network without its services.
+        // Apply the rules before the container can send, so that the virtual IPs work from its first packet.
         self.render().await;
         let ids = networks.to_vec();
         let (dns, resolver) = (self.stop.child_token(), self.resolver.clone());

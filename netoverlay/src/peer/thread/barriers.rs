@@ -55,7 +55,7 @@ impl Barriers {
     /// Handles a received barrier. The packets before it are delivered later in this iteration.
     pub fn take(&mut self, handle: ConnectionHandle, barrier: Barrier) {
         if barrier.is_ack {
-            // Only the peer that it was sent to may acknowledge it.
+            // Only the peer to which a barrier was sent may acknowledge it.
             if self.open.get(&barrier.number).is_some_and(|(sent, _)| *sent == handle)
                 && let Some((_, reply)) = self.open.remove(&barrier.number)
             {

@@ -66,7 +66,7 @@ impl Driver {
             super::restart::inject_panic(super::restart::FROM_PEER, datagram);
             let (flags, network, packet) = match datagram::read(datagram) {
                 Ok(Datagram::Packet { flags, network, packet }) => (flags, network, packet),
-                // These arrive as QUIC datagrams only.
+                // Control messages and padding arrive only as QUIC datagrams.
                 Ok(Datagram::Padding | Datagram::Offer(_) | Datagram::Barrier(_)) => continue,
                 Err(reason) => {
                     self.counters.count(reason);

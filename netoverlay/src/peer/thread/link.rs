@@ -118,7 +118,7 @@ impl Link {
         mem::replace(&mut self.last_decrypted_count, opened) != opened || self.connection.is_dirty()
     }
 
-    /// Fails if the datagram is larger than the path carries; other reasons to drop it are only counted.
+    /// Sends a QUIC datagram. Fails if it exceeds the path MTU; drops for other reasons are only counted.
     pub fn send(&mut self, datagram: Bytes, counters: &Counters) -> Result<(), TooBig> {
         match self.connection.datagrams().send(datagram, true) {
             Ok(()) => {

@@ -49,7 +49,7 @@ fn connections_of_a_gateway_outlive_the_daemons() {
     on_a_host(|_| async {
         let (near, far, _container) = machines().await;
         let to = SocketAddrV4::new(task(1), 80);
-        let Ok(TaskConnection::Here(stream)) = near.overlay.connect_to_task(net(), to).await else {
+        let Ok(TaskConnection::Local(stream)) = near.overlay.connect_to_task(net(), to).await else {
             panic!("the connection passes through the daemon")
         };
         let mut first = blocking(stream);
