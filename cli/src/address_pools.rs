@@ -15,7 +15,7 @@ pub struct PoolOptions {
 }
 
 impl PoolOptions {
-    /// `None` if no option was given.
+    /// The requested address pools; `None` if no option was given.
     pub fn request(&self) -> Option<pb::AddressPools> {
         let pools: Vec<String> = self.default_addr_pool.iter().map(ToString::to_string).collect();
         let prefix = self.default_addr_pool_mask_length;

@@ -24,7 +24,7 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// A failed backup leaves no partial file and preserves any existing file of the same name.
+    /// Runs the command. A failed backup leaves no partial file and preserves any existing file of the same name.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let to_stdout = self.output.as_os_str() == "-";
         if to_stdout && std::io::stdout().is_terminal() {

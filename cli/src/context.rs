@@ -19,9 +19,9 @@ pub struct Context {
     pub socket: PathBuf,
     /// Set if stale reads are allowed; holds the age of the oldest response.
     pub stale_read_age: Option<SharedResponseAge>,
-    /// Results.
+    /// The writer for results (standard output).
     pub out: Output,
-    /// Progress, notes and errors.
+    /// The writer for progress, notes and errors (standard error).
     pub err: Output,
     /// Whether `err` is a terminal, whose lines can be redrawn.
     pub is_terminal: bool,

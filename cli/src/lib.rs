@@ -59,7 +59,7 @@ mod why;
 pub mod for_ui {
     pub use crate::service::dry_run::{diff as plan_diff, file as plan_file};
     pub use crate::service::results::line as result_line;
-    pub use crate::stack::project::checked as checked_project_name;
+    pub use crate::stack::project::validate_name as checked_project_name;
     pub use crate::stack::request::{DeployMode, ResolveImage, request};
     pub use crate::why::view as why_view;
 }

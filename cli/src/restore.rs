@@ -44,7 +44,7 @@ pub struct Restore {
 }
 
 impl Restore {
-    /// If it fails, nothing is left behind.
+    /// Runs the command. A failed restore leaves nothing behind.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let name = self.file.display().to_string();
         let mut input: Box<dyn Read + Send> = match self.file.as_os_str() == "-" {

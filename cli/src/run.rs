@@ -3,7 +3,7 @@
 use super::context::{Color, Context};
 use super::failure::{ExitStatus, Failure, IntoMessage, SilentExit, failure_from_status, format_error};
 use super::service::create::{self, SpecOptions};
-use super::service::flags::{ModeArg, main};
+use super::service::flags::{ModeArg, main_container};
 use super::service::wait;
 use super::task::attach::{Attach, KeySequence, SessionEnd};
 use anyhow::Result;
@@ -92,7 +92,9 @@ impl Run {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let networks = self.what.networks().to_vec();
         let mut spec = into_standalone_job(self.what.into_spec()?, !self.detach);
-        main(Arc::make_mut(&mut spec.task)).mounts.extend(self.volumes.into_iter().chain(self.tmpfs));
+        main_container(Arc::make_mut(&mut spec.task))
+            .mounts
+            .extend(self.volumes.into_iter().chain(self.tmpfs));
         let (name, stdin) = (spec.name.clone(), spec.task.containers.iter().any(|c| c.options.stdin));
         let mut client = cx.client().await?;
         let request = create::build_request(&mut client, spec, networks).await?;
@@ -105,7 +107,7 @@ impl Run {
             Ok(task) => Attach::for_task(task, stdin, self.sig_proxy, self.detach_keys).listen(cx).await,
             Err(error) => Err(error),
         };
-        if matches!(ended, Ok(SessionEnd::Left)) {
+        if matches!(ended, Ok(SessionEnd::Detached)) {
             return Ok(());
         }
         let request = pb::RemoveServiceRequest { service: created.id, ..Default::default() };
@@ -124,7 +126,7 @@ fn into_standalone_job(mut spec: ServiceSpec, is_attached: bool) -> ServiceSpec 
     spec.mode = Mode::ReplicatedJob { completions: 1, max_concurrent: 0, deadline: Duration::ZERO };
     let task = Arc::make_mut(&mut spec.task);
     task.restart.condition = RestartCondition::None;
-    let profile = &mut main(task).options;
+    let profile = &mut main_container(task).options;
     (profile.standalone, profile.awaits_listener) = (true, is_attached);
     spec
 }

@@ -240,7 +240,7 @@ fn node_table(status: &pb::StatusResponse, nodes: &[Node], now_ms: u64) -> Resul
     Ok(table::align_columns(&text))
 }
 
-/// Adds a list, unless it is empty.
+/// Appends a list under a heading, unless the list is empty.
 fn list(text: &mut String, heading: &str, lines: &[String]) {
     if !lines.is_empty() {
         text.push_str(&format!("\n{heading}:\n"));
@@ -250,7 +250,7 @@ fn list(text: &mut String, heading: &str, lines: &[String]) {
     }
 }
 
-/// A time; `Nil` if it is zero.
+/// Converts a timestamp to a value; `Nil` if the timestamp is zero.
 fn optional_time_value(at_ms: u64) -> Value {
     if at_ms == 0 { Value::Nil } else { Value::time_ms(at_ms) }
 }

@@ -2,7 +2,7 @@
 
 use crate::Context;
 use crate::stack::deploy::{DeployOptions, deploy};
-use crate::stack::project::checked;
+use crate::stack::project::validate_name;
 use crate::stack::request::DeployMode;
 use crate::stack::source::{FileOptions, ProjectSource};
 use anyhow::Result;
@@ -62,7 +62,7 @@ impl Up {
         let mut source = ProjectSource::open(&self.project.files, &self.options.source)?;
         source.enable_services(&self.services);
         let name = match &self.project.name {
-            Some(name) => checked(name)?.to_owned(),
+            Some(name) => validate_name(name)?.to_owned(),
             None => source.name(cx)?,
         };
         let project =
@@ -87,7 +87,7 @@ impl ProjectOptions {
     /// The name of the project. Files are read only if it is not given.
     pub fn name(&self, cx: &mut Context, options: &FileOptions) -> Result<String> {
         match &self.name {
-            Some(name) => Ok(checked(name)?.to_owned()),
+            Some(name) => Ok(validate_name(name)?.to_owned()),
             None => ProjectSource::open(&self.files, options)?.name(cx),
         }
     }

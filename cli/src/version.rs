@@ -14,7 +14,7 @@ pub struct Version {
 }
 
 impl Version {
-    /// An unresponsive daemon is not an error.
+    /// Runs the command. An unresponsive daemon is not an error.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let status = async { cx.client().await.ok()?.brief_status().await.ok() }.await;
         let daemon =

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 pub struct Container {
     /// The container ID in Docker's format.
     pub id: String,
-    /// What the daemon reports about it.
+    /// The container's state, as reported by the daemon.
     pub state: pb::Container,
     /// The container's task; `None` if the node has not received the assignment since the daemon started.
     pub task: Option<AssignedTask>,

@@ -30,14 +30,14 @@ pub(crate) async fn read(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     let contents = path.ends_with("/.");
     let copy = pb::CopyStream { path: path.clone(), follow: contents, contents, ..Default::default() };
     let mut stream = open(api, name, copy).await?;
-    let mut begin = BytesMut::new();
+    let mut leading_bytes = BytesMut::new();
     let stat = loop {
-        if let Some(stat) = stat_first_entry(&path, &begin) {
+        if let Some(stat) = stat_first_entry(&path, &leading_bytes) {
             break stat;
         }
         match stream.next().await? {
-            Some(Output::Stdout(bytes)) if begin.len() < PREAMBLE_BYTES_MAX => {
-                begin.extend_from_slice(&bytes)
+            Some(Output::Stdout(bytes)) if leading_bytes.len() < PREAMBLE_BYTES_MAX => {
+                leading_bytes.extend_from_slice(&bytes)
             }
             Some(Output::Failed(failed)) => return Err(path_not_found_error(&path, name, &failed.message)),
             _ => return Err(path_not_found_error(&path, name, "the node sent no archive")),
@@ -49,12 +49,12 @@ pub(crate) async fn read(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
         return Ok(Reply::empty(StatusCode::OK).header(HeaderName::from_static(STAT_HEADER), stat));
     }
     let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
-    tokio::spawn(send(begin.freeze(), stream, sender));
+    tokio::spawn(send(leading_bytes.freeze(), stream, sender));
     Ok(Reply::stream("application/x-tar", receiver).header(HeaderName::from_static(STAT_HEADER), stat))
 }
 
-async fn send(begin: Bytes, mut stream: TaskStream, sender: mpsc::Sender<io::Result<Bytes>>) {
-    let mut chunk = Ok(begin);
+async fn send(leading_bytes: Bytes, mut stream: TaskStream, sender: mpsc::Sender<io::Result<Bytes>>) {
+    let mut chunk = Ok(leading_bytes);
     loop {
         let failed = chunk.is_err();
         if sender.send(chunk).await.is_err() || failed {
@@ -123,9 +123,9 @@ fn path(call: &Call) -> Result<String, Failure> {
     }
 }
 
-/// The metadata of the first file in an archive that starts with `begin`. Returns `None` if more bytes are needed.
-fn stat_first_entry(path: &str, begin: &[u8]) -> Option<Json> {
-    let mut rest = begin;
+/// The metadata of the first file in an archive that starts with `leading_bytes`. Returns `None` if more bytes are needed.
+fn stat_first_entry(path: &str, leading_bytes: &[u8]) -> Option<Json> {
+    let mut rest = leading_bytes;
     loop {
         let (header, behind) = rest.split_at_checked(TAR_BLOCK_SIZE)?;
         let text = |from: usize, to: usize| {

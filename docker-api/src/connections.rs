@@ -86,6 +86,6 @@ async fn handle_request(
         }
         Err(failure) => Reply::from_failure(&failure),
     };
-    reply.sign();
+    reply.add_common_headers();
     Ok(reply.0)
 }

@@ -24,9 +24,9 @@ pub(crate) struct ExecRegistry(Mutex<ExecTable>);
 
 #[derive(Default)]
 struct ExecTable {
-    /// Oldest first.
+    /// The exec instances, oldest first.
     execs: VecDeque<Exec>,
-    /// Keyed by exec ID, or by container ID for attached clients.
+    /// The input channels of terminals, keyed by exec ID, or by container ID for attached clients.
     terminals: BTreeMap<String, mpsc::Sender<pb::EnterInput>>,
 }
 
@@ -35,7 +35,7 @@ struct Exec {
     id: String,
     container: String,
     task: String,
-    stream_kind: pb::ExecStream,
+    stream_config: pb::ExecStream,
     progress: ExecState,
 }
 
@@ -51,11 +51,11 @@ impl Exec {
     /// The size of its configuration in memory.
     fn size_bytes(&self) -> usize {
         let texts = self
-            .stream_kind
+            .stream_config
             .args
             .iter()
-            .chain(&self.stream_kind.env)
-            .chain([&self.stream_kind.user, &self.stream_kind.workdir]);
+            .chain(&self.stream_config.env)
+            .chain([&self.stream_config.user, &self.stream_config.workdir]);
         texts.map(|text| size_of::<String>() + text.len()).sum()
     }
 }
@@ -93,7 +93,7 @@ impl ExecRegistry {
     }
 
     /// Marks an exec instance as running. It can run only once.
-    fn begin(&self, id: &str) -> Result<Exec, Failure> {
+    fn mark_running(&self, id: &str) -> Result<Exec, Failure> {
         let exec = self.get(id)?;
         let mut table = self.lock_table();
         let fresh = table.execs.iter_mut().find(|exec| exec.id == id && exec.progress == ExecState::Created);
@@ -141,19 +141,19 @@ pub(crate) async fn create(api: &Api, call: &mut Call, name: &str) -> Result<Rep
     let container = find_running(api, name).await?;
     let id =
         format!("{:032x}{:032x}", u128::from_le_bytes(random_bytes()), u128::from_le_bytes(random_bytes()));
-    let (task, stream_kind) = (container.task, stream_kind(&body)?);
+    let (task, stream_config) = (container.task, parse_exec_config(&body)?);
     api.execs.add(Exec {
         id: id.clone(),
         container: container.id,
         task,
-        stream_kind,
+        stream_config,
         progress: ExecState::Created,
     })?;
     Ok(Reply::json(&json!({ "Id": id })).status(StatusCode::CREATED))
 }
 
 /// Parses the exec configuration in a request body.
-pub(crate) fn stream_kind(body: &Json) -> Result<pb::ExecStream, Failure> {
+pub(crate) fn parse_exec_config(body: &Json) -> Result<pb::ExecStream, Failure> {
     let texts = |key: &str| -> Vec<String> {
         let values = get_ignoring_case(body, key).as_array().into_iter().flatten();
         values.filter_map(Json::as_str).map(str::to_owned).collect()
@@ -189,11 +189,11 @@ fn console_size(body: &Json) -> pb::WindowSize {
 pub(crate) async fn start(api: &Api, call: &mut Call, id: &str) -> Result<Reply, Failure> {
     let body = call.read_json().await?;
     let mut client = api.client().await?;
-    let Exec { task, mut stream_kind, .. } = api.execs.begin(id)?;
+    let Exec { task, mut stream_config, .. } = api.execs.mark_running(id)?;
     let run = ExecGuard::new(api, id);
-    stream_kind.detach = get_ignoring_case(&body, "Detach") == true;
-    let (detach, tty) = (stream_kind.detach, stream_kind.tty.is_some());
-    let opened = TaskStream::open(api, &mut client, task, Kind::Exec(stream_kind), tty).await?;
+    stream_config.detach = get_ignoring_case(&body, "Detach") == true;
+    let (detach, tty) = (stream_config.detach, stream_config.tty.is_some());
+    let opened = TaskStream::open(api, &mut client, task, Kind::Exec(stream_config), tty).await?;
     if detach {
         let failed = opened.start_error().cloned();
         run.finish(failed.as_ref().map(|failed| failed.code));
@@ -212,7 +212,7 @@ fn connect(call: &mut Call, run: ExecGuard, opened: TaskStream) -> Result<Reply,
 }
 
 pub(crate) fn inspect(api: &Api, id: &str) -> Result<Reply, Failure> {
-    let Exec { id, container, stream_kind, progress, .. } = api.execs.get(id)?;
+    let Exec { id, container, stream_config, progress, .. } = api.execs.get(id)?;
     let code = match progress {
         ExecState::Ended(code) => code,
         ExecState::Created | ExecState::Running => None,
@@ -223,13 +223,13 @@ pub(crate) fn inspect(api: &Api, id: &str) -> Result<Reply, Failure> {
         "Running": progress == ExecState::Running,
         "ExitCode": code,
         "ProcessConfig": {
-            "tty": stream_kind.tty.is_some(),
-            "entrypoint": stream_kind.args.first(),
-            "arguments": stream_kind.args.get(1..).unwrap_or_default(),
+            "tty": stream_config.tty.is_some(),
+            "entrypoint": stream_config.args.first(),
+            "arguments": stream_config.args.get(1..).unwrap_or_default(),
             "privileged": false,
-            "user": stream_kind.user,
+            "user": stream_config.user,
         },
-        "OpenStdin": stream_kind.stdin,
+        "OpenStdin": stream_config.stdin,
         "OpenStdout": true,
         "OpenStderr": true,
         "CanRemove": false,
@@ -261,8 +261,9 @@ pub(crate) async fn resize_container(api: &Api, call: &Call, name: &str) -> Resu
 
 pub(crate) async fn attach(api: &Api, call: &mut Call, name: &str) -> Result<Reply, Failure> {
     let container = find_running(api, name).await?;
-    let stream_kind = Kind::Attach(pb::AttachStream { stdin: call.query_flag("stdin"), size: None });
-    let opened = TaskStream::open(api, &mut api.client().await?, container.task, stream_kind, false).await?;
+    let stream_config = Kind::Attach(pb::AttachStream { stdin: call.query_flag("stdin"), size: None });
+    let opened =
+        TaskStream::open(api, &mut api.client().await?, container.task, stream_config, false).await?;
     connect(call, ExecGuard::new(api, &container.id), opened)
 }
 
@@ -288,15 +289,19 @@ mod tests {
 
     fn exec(id: &str) -> Exec {
         let (container, task) = (String::new(), String::new());
-        let stream_kind = pb::ExecStream::default();
-        Exec { id: id.into(), container, task, stream_kind, progress: ExecState::Created }
+        let stream_config = pb::ExecStream::default();
+        Exec { id: id.into(), container, task, stream_config, progress: ExecState::Created }
     }
 
     #[test]
     fn an_exec_runs_once_and_keeps_its_exit_code() {
         let execs = ExecRegistry::default();
         execs.add(exec("a")).expect("there is room");
-        assert!(execs.begin("b").is_err() && execs.begin("a").is_ok() && execs.begin("a").is_err());
+        assert!(
+            execs.mark_running("b").is_err()
+                && execs.mark_running("a").is_ok()
+                && execs.mark_running("a").is_err()
+        );
         execs.record_exit("a", Some(3));
         assert_eq!(execs.get("a").map(|exec| exec.progress).ok(), Some(ExecState::Ended(Some(3))));
     }
@@ -306,7 +311,7 @@ mod tests {
         let execs = Arc::new(ExecRegistry::default());
         let run = |id: &str| {
             execs.add(exec(id)).expect("there is room");
-            execs.begin(id).expect("it is new");
+            execs.mark_running(id).expect("it is new");
             ExecGuard { execs: execs.clone(), id: id.into(), code: None }
         };
         drop(run("a"));
@@ -322,7 +327,7 @@ mod tests {
         for number in 0..EXECS_MAX {
             execs.add(exec(&number.to_string())).expect("there is room");
         }
-        execs.begin("0").expect("it is new");
+        execs.mark_running("0").expect("it is new");
         execs.add(exec("next")).expect("another one is forgotten");
         assert!(execs.get("0").is_ok() && execs.get("1").is_err() && execs.get("next").is_ok());
     }
@@ -332,7 +337,7 @@ mod tests {
         let execs = ExecRegistry::default();
         let long = |id: &str, bytes| {
             let mut long = exec(id);
-            long.stream_kind.args = vec!["x".repeat(bytes)];
+            long.stream_config.args = vec!["x".repeat(bytes)];
             long
         };
         for number in 0..4 {
@@ -347,10 +352,10 @@ mod tests {
         let body = json!({
             "Cmd": ["ls", "-l"], "Env": null, "Tty": true, "ConsoleSize": [40, 0], "User": "www", "AttachStdin": false,
         });
-        let stream_kind = stream_kind(&body).expect("it is a program");
-        assert_eq!((stream_kind.args.join(" ").as_str(), stream_kind.user.as_str()), ("ls -l", "www"));
-        assert_eq!(stream_kind.tty, Some(pb::WindowSize { rows: 40, columns: 80 }));
-        assert!(super::stream_kind(&json!({ "Cmd": [] })).is_err());
-        assert!(super::stream_kind(&json!({ "Cmd": ["ls"], "Privileged": true })).is_err());
+        let stream_config = parse_exec_config(&body).expect("it is a program");
+        assert_eq!((stream_config.args.join(" ").as_str(), stream_config.user.as_str()), ("ls -l", "www"));
+        assert_eq!(stream_config.tty, Some(pb::WindowSize { rows: 40, columns: 80 }));
+        assert!(super::parse_exec_config(&json!({ "Cmd": [] })).is_err());
+        assert!(super::parse_exec_config(&json!({ "Cmd": ["ls"], "Privileged": true })).is_err());
     }
 }

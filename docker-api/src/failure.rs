@@ -44,7 +44,7 @@ impl From<rswarm_client::Error> for Failure {
         };
         let help = error.help.map(|help| format!("; {help}")).unwrap_or_default();
         let message = if elsewhere {
-            // Clients match on the first sentence.
+            // Docker clients match on the first sentence of this message.
             let what = error.message.replacen("this", "This", 1);
             format!("This node is not a swarm manager. {what}{help}")
         } else {

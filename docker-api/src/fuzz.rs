@@ -40,7 +40,7 @@ pub fn body(bytes: &[u8]) {
         let _ = read::parse_content(&json, kind);
     }
     let _ = volumes::request(&json);
-    let _ = exec::stream_kind(&json);
+    let _ = exec::parse_exec_config(&json);
 }
 
 /// Checks a round trip, because clients update a service by sending back a modified copy.

@@ -13,11 +13,11 @@ static CONTAINER_LARGE_BODIES: Semaphore = Semaphore::const_new(4);
 pub(crate) struct SocketLimits {
     /// The maximum number of open connections. Clients keep theirs open, especially to follow events or logs.
     pub(crate) connections: usize,
-    /// For exec and attach sessions.
+    /// Limits exec and attach sessions.
     pub(crate) streams: Limiter,
-    /// For archives that are copied from and to containers.
+    /// Limits archive copies from and to containers.
     pub(crate) copies: Limiter,
-    /// For large bodies held in memory. Parsed as JSON, they take many times their size.
+    /// Limits large bodies held in memory. Parsed as JSON, they take many times their size.
     pub(crate) large_bodies: Limiter,
 }
 
@@ -32,7 +32,7 @@ impl SocketLimits {
         }
     }
 
-    /// For the clients in a container.
+    /// The limits for the clients in a container.
     pub(crate) fn for_container() -> Self {
         Self {
             connections: 256,

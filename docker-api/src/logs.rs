@@ -1,4 +1,4 @@
-//! The output of services and tasks.
+//! The log endpoints for services and tasks.
 
 use crate::masked::masked_request;
 use crate::timestamp::parse_timestamp;

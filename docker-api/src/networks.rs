@@ -1,4 +1,4 @@
-//! Networks.
+//! The `/networks` endpoints.
 
 use crate::containers::Containers;
 use crate::{Api, Call, Failure, Filters, Reply, pb};
@@ -19,7 +19,7 @@ use tonic::Code;
 const TASK_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// All networks, from the state.
+/// All networks in the in-process cluster state.
 pub(crate) fn all_networks(state: &State) -> BTreeMap<NetworkId, Network> {
     state.networks().map(|network| (network.id, Network::clone(network))).collect()
 }
@@ -93,7 +93,7 @@ pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure>
             return Ok(Reply::empty(StatusCode::NO_CONTENT));
         };
         let may_change = status.code() == Code::FailedPrecondition && Instant::now() < until;
-        if !may_change || is_wanted(&mut client, &network).await? {
+        if !may_change || is_still_needed(&mut client, &network).await? {
             return Err(status.into());
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -101,7 +101,7 @@ pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 }
 
 /// Whether a network is in use by anything other than tasks that are stopping.
-async fn is_wanted(client: &mut Client, network: &Network) -> Result<bool, Failure> {
+async fn is_still_needed(client: &mut Client, network: &Network) -> Result<bool, Failure> {
     let services = lists::services(client).await?;
     let is_joined = services.iter().any(|service| service.spec.task.networks.contains(&network.id));
     Ok(is_joined || network.name == DEFAULT_NETWORK)
@@ -130,7 +130,7 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
     Ok(Reply::json(&json!({ "NetworksDeleted": removed })))
 }
 
-/// `connect` and `disconnect`.
+/// Rejects the network `connect` and `disconnect` requests.
 pub(crate) async fn reject_connect(_: &Api, _: &mut Call) -> Result<Reply, Failure> {
     Err(Failure::unsupported(
         "a container keeps the networks with which it was started; change those of its service with \

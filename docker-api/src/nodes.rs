@@ -1,4 +1,4 @@
-//! The machines of the cluster.
+//! The `/nodes` endpoints.
 
 use crate::lookup::find;
 use crate::{Api, Call, Failure, Filters, Reply, drivers, pb, versions};

@@ -99,7 +99,7 @@ impl Reply {
     }
 
     /// Adds the headers common to all responses.
-    pub(crate) fn sign(&mut self) {
+    pub(crate) fn add_common_headers(&mut self) {
         let headers = self.0.headers_mut();
         for (name, value) in [
             ("api-version", crate::VERSION),

@@ -1,4 +1,4 @@
-//! Services.
+//! The `/services` endpoints.
 
 use crate::service_cache::ServiceCache;
 use crate::{AUTHOR, Api, Call, Failure, Filters, Reply, networks, pb, registry_auth, versions};

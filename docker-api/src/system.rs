@@ -178,7 +178,7 @@ pub(crate) async fn auth(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     Ok(Reply::json(&json!({ "Status": "Login Succeeded", "IdentityToken": "" })))
 }
 
-/// There are no plugins.
+/// Lists plugins. The list is always empty.
 pub(crate) fn plugins() -> Reply {
     Reply::json(&json!([]))
 }

@@ -186,7 +186,7 @@ impl TaskStream {
                     continue;
                 }
                 () = tokio::time::sleep(DISCONNECT_CHECK_INTERVAL), if !reads || max_bytes == 0 => {
-                    if is_gone(writer).await {
+                    if is_disconnected(writer).await {
                         return None;
                     }
                     continue;
@@ -214,7 +214,7 @@ impl TaskStream {
 }
 
 /// Whether a client has disconnected. A half-closed connection still counts as open.
-async fn is_gone(writer: &mut (impl AsyncWrite + Unpin)) -> bool {
+async fn is_disconnected(writer: &mut (impl AsyncWrite + Unpin)) -> bool {
     // An empty write succeeds only on an open connection.
     writer.write(&[]).await.is_err()
 }
@@ -229,12 +229,12 @@ mod tests {
         let (mut client, mut server) = UnixStream::pair().expect("a pair of sockets");
         client.shutdown().await.expect("it ends its input");
         assert_eq!(server.read(&mut [0]).await.expect("it is open"), 0);
-        assert!(!is_gone(&mut server).await);
+        assert!(!is_disconnected(&mut server).await);
         drop(client);
-        assert!(is_gone(&mut server).await);
+        assert!(is_disconnected(&mut server).await);
         let (near, mut far) = tokio::io::duplex(1);
-        assert!(!is_gone(&mut far).await);
+        assert!(!is_disconnected(&mut far).await);
         drop(near);
-        assert!(is_gone(&mut far).await);
+        assert!(is_disconnected(&mut far).await);
     }
 }

@@ -1,4 +1,4 @@
-//! Tasks.
+//! The `/tasks` endpoints.
 
 use crate::{Api, Call, Failure, Filters, Reply, networks, pb};
 use http::StatusCode;
@@ -82,28 +82,28 @@ impl TaskListing {
         );
         let (owners, tasks, networks) = (owners?, tasks?, networks?);
         let needs_nodes = is_progress || tasks.iter().any(|task| task.slot.node().is_some());
-        let homes = if needs_nodes { lists::nodes(&mut client).await? } else { BTreeMap::new() };
+        let task_nodes = if needs_nodes { lists::nodes(&mut client).await? } else { BTreeMap::new() };
         Ok(Self {
             tasks: tasks.into_iter().map(Arc::new).collect(),
             services: owners.into_iter().map(|(id, owner)| (id, Arc::new(owner))).collect(),
-            nodes: homes.into_iter().map(|(id, home)| (id, Arc::new(home))).collect(),
+            nodes: task_nodes.into_iter().map(|(id, task_node)| (id, Arc::new(task_node))).collect(),
             networks,
         })
     }
 
     /// Renders the tasks that match the filters.
     fn render(self, filters: Filters) -> impl Iterator<Item = Value> + Send + 'static {
-        let Self { tasks, services: owners, nodes: homes, networks } = self;
+        let Self { tasks, services: owners, nodes: task_nodes, networks } = self;
         let mut list = TaskList::new(networks);
         tasks.into_iter().filter_map(move |task| {
             let owner = owners.get(&task.service).map(|owner| &**owner);
-            let home = task.node.and_then(|node| homes.get(&node)).map(|home| &**home);
-            let mut task = shut_down_if_lost(task, home);
-            if !passes_filters(&filters, &task, owner, home) {
+            let task_node = task.node.and_then(|node| task_nodes.get(&node)).map(|task_node| &**task_node);
+            let mut task = shut_down_if_lost(task, task_node);
+            if !passes_filters(&filters, &task, owner, task_node) {
                 return None;
             }
             let is_progress = !filters.values(UP_TO_DATE).is_empty();
-            if is_progress && owner.is_some_and(|service| awaits_update(service, &task, home)) {
+            if is_progress && owner.is_some_and(|service| awaits_update(service, &task, task_node)) {
                 Arc::make_mut(&mut task).desired = Desired::Shutdown;
             }
             Some(adapt_job_task(list.render_task(&task, owner), &task, owner))
@@ -122,11 +122,11 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
     };
     let owner: Option<Service> = owner.map(decode_one).transpose()?;
     let networks = lists::networks(&mut client).await?;
-    let home = match found.slot.node() {
+    let task_node = match found.slot.node() {
         Some(node) => lists::nodes(&mut client).await?.remove(&node),
         None => None,
     };
-    let found = shut_down_if_lost(Arc::new(found), home.as_ref());
+    let found = shut_down_if_lost(Arc::new(found), task_node.as_ref());
     Ok(Reply::value(&adapt_job_task(render_task(&found, owner.as_ref(), &networks), &found, owner.as_ref())))
 }
 
@@ -140,8 +140,8 @@ pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Task, Failur
 
 /// Reports a global task on a lost node as shut down, as Swarm does. rswarm keeps the task for the node's return, but
 /// clients such as Traefik send requests to every task whose desired state is `running`.
-fn shut_down_if_lost(mut task: Arc<Task>, home: Option<&Node>) -> Arc<Task> {
-    let is_lost = task.slot.node().is_some() && home.is_some_and(|node| node.status.is_lost());
+fn shut_down_if_lost(mut task: Arc<Task>, task_node: Option<&Node>) -> Arc<Task> {
+    let is_lost = task.slot.node().is_some() && task_node.is_some_and(|node| node.status.is_lost());
     if is_lost && task.is_wanted() && task.observed != Observed::Completed {
         Arc::make_mut(&mut task).desired = Desired::Shutdown;
     }
@@ -162,8 +162,8 @@ fn adapt_job_task(mut json: Value, task: &Task, owner: Option<&Service>) -> Valu
     json
 }
 
-/// Whether a task matches the filters. `owner` is the task's service and `home` is its node, if they still exist.
-fn passes_filters(filters: &Filters, task: &Task, owner: Option<&Service>, home: Option<&Node>) -> bool {
+/// Whether a task matches the filters. `owner` is the task's service and `task_node` is its node, if they still exist.
+fn passes_filters(filters: &Filters, task: &Task, owner: Option<&Service>, task_node: Option<&Node>) -> bool {
     // Stacks label both services and containers, and clients list a stack's tasks after its services are removed.
     let labels = match (owner, task.spec.containers.first()) {
         (Some(service), _) => filters.labels("label", &service.spec.labels),
@@ -173,7 +173,7 @@ fn passes_filters(filters: &Filters, task: &Task, owner: Option<&Service>, home:
     labels
         && (filters.values(UP_TO_DATE).is_empty()
             || owner.is_some_and(|service| {
-                is_up_to_date(service, task, home) || awaits_update(service, task, home)
+                is_up_to_date(service, task, task_node) || awaits_update(service, task, task_node)
             }))
         && filters.passes("desired-state", |state| desired_state(task) == state)
         && filters.passes("id", |id| task.id.to_string().starts_with(id))
@@ -184,19 +184,19 @@ fn passes_filters(filters: &Filters, task: &Task, owner: Option<&Service>, home:
 /// Whether a task counts toward the progress of an update. A task of an earlier revision counts if the update keeps it
 /// running; otherwise clients would wait forever for its replacement. Clients also wait for every node that has a task
 /// of a global service, even a lost or drained node.
-fn is_up_to_date(service: &Service, task: &Task, home: Option<&Node>) -> bool {
+fn is_up_to_date(service: &Service, task: &Task, task_node: Option<&Node>) -> bool {
     if task.slot.node().is_some() && !task.is_wanted() && task.observed != Observed::Completed {
         return false;
     }
     task.spec_version == service.spec_version
-        || task.is_wanted() && convergence::is_current(service, task, home)
+        || task.is_wanted() && convergence::is_current(service, task, task_node)
 }
 
 /// Whether a global service's update has yet to replace this task. Clients count only the nodes that have a listed
 /// task, so they would report success between two batches. Listed as shut down, the task keeps them waiting.
-fn awaits_update(service: &Service, task: &Task, home: Option<&Node>) -> bool {
+fn awaits_update(service: &Service, task: &Task, task_node: Option<&Node>) -> bool {
     let is_updating = service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
-    is_updating && task.slot.node().is_some() && task.is_wanted() && !is_up_to_date(service, task, home)
+    is_updating && task.slot.node().is_some() && task.is_wanted() && !is_up_to_date(service, task, task_node)
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ pub struct ServiceDraft {
 /// A secret or config with its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContentDraft {
-    /// The kind.
+    /// Whether this is a secret or a config.
     pub kind: ContentKind,
     /// The name.
     pub name: String,

@@ -7,7 +7,7 @@ use rswarm_control::model::Mount;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// The files of one declaration.
+/// The input files that together declare a set of objects.
 #[derive(Clone, Debug, Default)]
 pub struct Files {
     /// The contents, by the names with which files refer to each other.
@@ -43,7 +43,7 @@ pub const MOUNTED_FILE_LABEL: &str = "rswarm.mounted-file";
 #[derive(Clone, Debug, Default)]
 pub struct ExistingObjects {
     /// Whether the cluster can store uploads.
-    pub takes_uploads: bool,
+    pub supports_uploads: bool,
     /// The existing volumes by name; the value is `true` for an imported volume.
     pub volumes: BTreeMap<String, bool>,
     /// Volumes that containers have written to. They stay mounted even if the project now only reads them.
@@ -106,7 +106,7 @@ pub struct Declared {
 
 impl Declared {
     /// Whether nothing in the files was rejected.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         self.diagnostics.iter().all(|warning| warning.outcome != Outcome::Rejected)
     }
 

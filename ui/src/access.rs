@@ -14,7 +14,7 @@ const SECRET_DIGITS: usize = 25;
 pub(super) struct Access {
     /// The cookie's name, which includes the port because browsers do not isolate cookies by port.
     cookie: String,
-    /// Its value.
+    /// The cookie's value.
     session_secret: String,
     /// The one-time token in the URL, until a browser redeems it.
     token: Mutex<Option<String>>,

@@ -20,8 +20,8 @@ pub(super) struct Board {
     objects: BTreeMap<String, (u64, String)>,
     /// The versions at which objects were removed.
     removed: BTreeMap<String, u64>,
-    /// Removals up to this version are forgotten.
-    forgotten: u64,
+    /// Removals up to this version are no longer tracked.
+    pruned_through: u64,
 }
 
 /// The last version that a page has seen.
@@ -51,7 +51,7 @@ impl Board {
     /// An empty board. `run` is a random number.
     pub(super) fn new(run: u64) -> Self {
         let version = Cursor { run, number: 0 };
-        Self { version, objects: BTreeMap::new(), removed: BTreeMap::new(), forgotten: 0 }
+        Self { version, objects: BTreeMap::new(), removed: BTreeMap::new(), pruned_through: 0 }
     }
 
     pub(super) fn version(&self) -> Cursor {
@@ -81,7 +81,7 @@ impl Board {
         }
         if self.removed.len() > REMOVED_MAX {
             self.removed.clear();
-            self.forgotten = self.version.number;
+            self.pruned_through = self.version.number;
         }
         is_changed
     }
@@ -91,7 +91,7 @@ impl Board {
     /// disconnected midway gets the whole message again.
     pub(super) fn message(&self, seen: Option<Cursor>) -> String {
         let is_known = |seen: &Cursor| {
-            seen.run == self.version.run && (self.forgotten..=self.version.number).contains(&seen.number)
+            seen.run == self.version.run && (self.pruned_through..=self.version.number).contains(&seen.number)
         };
         let seen = seen.filter(is_known).map(|seen| seen.number);
         let is_new = |since: u64| seen.is_none_or(|seen| since > seen);

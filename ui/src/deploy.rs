@@ -50,7 +50,7 @@ pub(super) async fn plan(State(mut client): State<Client>, body: Bytes) -> Resul
     let name = checked_project_name(&name).map_err(anyhow::Error::from)?;
     let declared = declared(name, text)?;
     let warnings = warnings(&declared);
-    if !declared.is_whole() {
+    if !declared.is_valid() {
         return Ok(reply::json(to_json(&json!({ "remarks": warnings }))));
     }
     let origin = "rswarm ui".to_owned();
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn a_file_becomes_the_services_of_its_stack() {
         let declared = read("services:\n  web:\n    image: nginx\n");
-        assert!(declared.is_whole(), "{:?}", declared.diagnostics);
+        assert!(declared.is_valid(), "{:?}", declared.diagnostics);
         assert_eq!(declared.services.len(), 1);
     }
 
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn a_file_that_needs_others_names_the_command_that_reads_them() {
         let declared = read("services:\n  web:\n    image: nginx\n    env_file: web.env\n");
-        assert!(!declared.is_whole());
+        assert!(!declared.is_valid());
         let is_mentioned =
             warnings(&declared).iter().any(|warning| warning.text.contains("`rswarm stack deploy`"));
         assert!(is_mentioned, "{:?}", declared.diagnostics);

@@ -65,7 +65,7 @@ impl Ui {
         writeln!(cx.out, "{address}")?;
         cx.out.flush()?;
         writeln!(cx.err, "This URL can be used once. The web UI is available until this command exits.")?;
-        if let Some(tunnel) = env::var("SSH_CONNECTION").ok().and_then(|ssh| tunnel(&ssh, port)) {
+        if let Some(tunnel) = env::var("SSH_CONNECTION").ok().and_then(|ssh| ssh_tunnel_command(&ssh, port)) {
             writeln!(cx.err, "To open it from your local machine, run this there: {tunnel}")?;
         }
         if !self.no_open && has_display() {
@@ -83,7 +83,7 @@ impl Ui {
 
 /// The SSH command that forwards the port to the client. `connection` is the value of `SSH_CONNECTION`: the addresses
 /// and ports of the client and the server.
-fn tunnel(connection: &str, port: u16) -> Option<String> {
+fn ssh_tunnel_command(connection: &str, port: u16) -> Option<String> {
     let server = connection.split_whitespace().nth(2)?;
     Some(format!(
         "ssh -N -L {port}:127.0.0.1:{port} {}@{server}",
@@ -116,9 +116,9 @@ mod tests {
 
     #[test]
     fn the_tunnel_leads_back_to_this_machine() {
-        let tunnel = tunnel("10.0.0.9 53122 10.0.0.1 22", 8080).expect("an SSH connection");
+        let tunnel = ssh_tunnel_command("10.0.0.9 53122 10.0.0.1 22", 8080).expect("an SSH connection");
         assert!(tunnel.starts_with("ssh -N -L 8080:127.0.0.1:8080 "), "{tunnel}");
         assert!(tunnel.ends_with("@10.0.0.1"), "{tunnel}");
-        assert_eq!(super::tunnel("", 8080), None);
+        assert_eq!(super::ssh_tunnel_command("", 8080), None);
     }
 }

@@ -52,7 +52,7 @@ pub(super) struct Row {
     /// The columns, separated by tabs.
     pub(super) text: String,
     /// The row's full details, in case the screen is too narrow for them; may be empty.
-    pub(super) whole: String,
+    pub(super) details: String,
     /// The ID of the failed task that previously had this task's slot; may be empty.
     pub(super) previous: String,
 }
@@ -91,13 +91,13 @@ fn problems(snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
     let row = |problem: &Problem| {
         let of = if problem.name.is_empty() { &problem.of } else { &problem.name };
         let since = format_elapsed(problem.since_ms, now_ms);
-        let mut whole = vec![problem.message.clone()];
+        let mut details = vec![problem.message.clone()];
         if !problem.command.is_empty() {
-            whole.push(format!("`{}` shows more.", problem.command));
+            details.push(format!("`{}` shows more.", problem.command));
         }
         if !snapshot.cluster.remedies.is_empty() {
-            whole.extend(["", "What to do:"].map(str::to_owned));
-            whole.extend(
+            details.extend(["", "What to do:"].map(str::to_owned));
+            details.extend(
                 (1..).zip(&snapshot.cluster.remedies).map(|(step, remedy)| format!("{step}. {remedy}")),
             );
         }
@@ -111,7 +111,7 @@ fn problems(snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
                 DisplayStatus::Bad
             },
             text: format!("{of}\t{since}\t{}", problem.message),
-            whole: whole.join("\n"),
+            details: details.join("\n"),
             ..Row::default()
         }
     };
@@ -140,7 +140,7 @@ fn event(event: &Event, snapshot: &Snapshot, now_ms: u64) -> Row {
             event.name,
             event.message
         ),
-        whole: format!("{what}: {}\n{}", event.name, event.message.replace(", ", "\n")),
+        details: format!("{what}: {}\n{}", event.name, event.message.replace(", ", "\n")),
         ..Row::default()
     }
 }

@@ -120,7 +120,7 @@ impl State {
             KeyCode::Char('q') => return Action::Quit,
             KeyCode::Char('/') => self.typing = Some(TextInput::Filter),
             KeyCode::Char(':') => self.typing = Some(TextInput::Jump(String::new())),
-            KeyCode::Char('?') => self.text = Some(Text::whole("Keys", HELP)),
+            KeyCode::Char('?') => self.text = Some(Text::with_content("Keys", HELP)),
             KeyCode::Char(digit @ '1'..='5') => self.show(List::ALL[digit as usize - '1' as usize], None),
             KeyCode::Esc => self.back(),
             _ => return rows.get(index).map_or(Action::None, |row| self.handle_row_key(key, row)),
@@ -130,15 +130,15 @@ impl State {
 
     /// Handles a key that acts on the selected row.
     fn handle_row_key(&mut self, key: KeyCode, row: &Row) -> Action {
-        let Row { kind, id, name, whole, previous, .. } = row;
+        let Row { kind, id, name, details, previous, .. } = row;
         match (key, *kind) {
             // An event's object may no longer exist, but the event itself can still be shown.
             (KeyCode::Enter, _) if self.list == List::Events => {
-                self.text = Some(Text::whole("Event", whole));
+                self.text = Some(Text::with_content("Event", details));
                 Action::None
             }
-            (KeyCode::Enter | KeyCode::Char('w' | 'd'), "") if !whole.is_empty() => {
-                self.text = Some(Text::whole("Problem", whole));
+            (KeyCode::Enter | KeyCode::Char('w' | 'd'), "") if !details.is_empty() => {
+                self.text = Some(Text::with_content("Problem", details));
                 Action::None
             }
             (KeyCode::Enter, "service" | "node") => {

@@ -23,14 +23,14 @@ pub(super) struct Text {
 
 impl Text {
     /// Creates a view of a complete text.
-    pub(super) fn whole(title: &str, text: &str) -> Self {
-        let lines = text.lines().map(plain).collect();
+    pub(super) fn with_content(title: &str, text: &str) -> Self {
+        let lines = text.lines().map(sanitize_line).collect();
         Self { title: title.to_owned(), filter: String::new(), lines, top: 0, follows: false }
     }
 
     /// Creates a view whose text arrives later and is shown from the top.
     pub(super) fn waiting(title: String) -> Self {
-        Self::whole(&title, "")
+        Self::with_content(&title, "")
     }
 
     /// Creates a view that follows the end of a growing text.
@@ -54,7 +54,7 @@ impl Text {
 
     /// Adds lines at the end. The oldest are dropped if there are too many.
     pub(super) fn add(&mut self, lines: impl IntoIterator<Item = String>) {
-        self.lines.extend(lines.into_iter().map(|line| plain(&line)));
+        self.lines.extend(lines.into_iter().map(|line| sanitize_line(&line)));
         let excess = self.lines.len().saturating_sub(LINES_MAX);
         self.lines.drain(..excess);
         self.top = self.top.saturating_sub(excess);
@@ -64,7 +64,7 @@ impl Text {
     fn end(&self, (width, height): (usize, usize)) -> usize {
         let mut available = height;
         let last = self.matching_lines().rev().take_while(|line| {
-            let rows = wrapped(line, width).len();
+            let rows = wrap_line(line, width).len();
             let fits = rows <= available;
             available = available.saturating_sub(rows);
             fits
@@ -88,7 +88,7 @@ impl Text {
         if self.follows {
             let mut last: Vec<&String> = self.matching_lines().rev().take(height).collect();
             last.reverse();
-            let mut rows: Vec<String> = last.into_iter().flat_map(|line| wrapped(line, width)).collect();
+            let mut rows: Vec<String> = last.into_iter().flat_map(|line| wrap_line(line, width)).collect();
             rows.drain(..rows.len().saturating_sub(height));
             return rows;
         }
@@ -96,14 +96,14 @@ impl Text {
         self.matching_lines()
             .skip(top)
             .take(height)
-            .flat_map(|line| wrapped(line, width))
+            .flat_map(|line| wrap_line(line, width))
             .take(height)
             .collect()
     }
 }
 
 /// Wraps a line at `width` columns.
-fn wrapped(line: &str, width: usize) -> Vec<String> {
+fn wrap_line(line: &str, width: usize) -> Vec<String> {
     let (mut rows, mut row, mut used) = (Vec::new(), String::new(), 0);
     for next in line.chars() {
         let columns = next.width().unwrap_or(0);
@@ -119,7 +119,7 @@ fn wrapped(line: &str, width: usize) -> Vec<String> {
 }
 
 /// Strips the colors and other terminal controls that logs often contain, and escapes whatever else is unsafe.
-fn plain(line: &str) -> String {
+fn sanitize_line(line: &str) -> String {
     let (mut text, mut chars) = (String::new(), line.chars());
     while let Some(next) = chars.next() {
         match next {
@@ -152,9 +152,9 @@ mod tests {
 
     #[test]
     fn output_cannot_control_the_terminal() {
-        assert_eq!(plain("\x1b[1;31mred\x1b[0m \x1b]0;title\x07end\r\x08\tx"), "red end    x");
-        assert_eq!(plain("\x1b[2J\x1b"), "");
-        assert_eq!(plain("a\u{202e}b"), "a\\u202eb");
+        assert_eq!(sanitize_line("\x1b[1;31mred\x1b[0m \x1b]0;title\x07end\r\x08\tx"), "red end    x");
+        assert_eq!(sanitize_line("\x1b[2J\x1b"), "");
+        assert_eq!(sanitize_line("a\u{202e}b"), "a\\u202eb");
     }
 
     #[test]
@@ -172,15 +172,15 @@ mod tests {
 
     #[test]
     fn long_lines_take_several_rows() {
-        let text = Text::whole("Why", "abcdef\n\ngh");
+        let text = Text::with_content("Why", "abcdef\n\ngh");
         assert_eq!(text.rows(4, 3), ["abcd", "ef", ""]);
         assert_eq!(text.rows(4, 9), ["abcd", "ef", "", "gh"]);
-        assert_eq!(wrapped("a日本語", 4), ["a日", "本語"]);
+        assert_eq!(wrap_line("a日本語", 4), ["a日", "本語"]);
     }
 
     #[test]
     fn the_end_of_long_lines_can_be_reached() {
-        let mut text = Text::whole("Why", "abcdefgh\nijklmnop\nqr");
+        let mut text = Text::with_content("Why", "abcdefgh\nijklmnop\nqr");
         text.handle_key(KeyCode::End, (4, 3));
         assert_eq!(text.rows(4, 3), ["ijkl", "mnop", "qr"]);
     }

@@ -43,7 +43,7 @@ pub struct Enable {
     labels: LabelOptions,
 }
 
-/// The counterparts of Traefik's static configuration.
+/// The options that correspond to Traefik's static configuration.
 #[derive(Debug, Default, PartialEq, clap::Args)]
 struct LabelOptions {
     /// Route services that lack the label traefik.enable=true; false is recommended [default: true]

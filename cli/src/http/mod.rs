@@ -33,7 +33,7 @@ group! {
     }
 }
 
-/// The cluster with its settings.
+/// Fetches the cluster object, which holds the cluster's settings.
 async fn fetch_cluster(client: &mut Client) -> Result<pb::GetClusterResponse> {
     let cluster = client.control.get_cluster(pb::GetClusterRequest {}).await;
     Ok(cluster.into_message()?)

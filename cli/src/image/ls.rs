@@ -24,7 +24,7 @@ pub struct Ls {
     name: Option<Filter>,
 }
 
-/// A pattern for the names of images.
+/// Parses a glob pattern for image names.
 fn parse_reference_filter(pattern: &str) -> Result<Filter, String> {
     format!("reference={pattern}").parse()
 }

@@ -42,7 +42,7 @@ impl Push {
     }
 }
 
-/// All names in a repository on this node.
+/// Lists all tags of a repository on this node.
 async fn list_tags(cx: &Context, repository: &str) -> Result<Vec<String>> {
     let images = cx.client().await?.local.list_images(pb::ListImagesRequest {}).await.into_message()?.images;
     let names = images.into_iter().flat_map(|image| image.references);

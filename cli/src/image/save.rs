@@ -17,7 +17,7 @@ pub struct Save {
 }
 
 impl Save {
-    /// A failure leaves no partial archive.
+    /// Runs the command. A failure leaves no partial archive.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if self.output.is_none() && std::io::stdout().is_terminal() {
             let failure = Failure::usage_error("standard output is a terminal");

@@ -5,7 +5,7 @@ use anyhow::Result;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-/// A condition, such as `name=web`.
+/// A filter, such as `name=web`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filter {
     key: String,
@@ -48,17 +48,17 @@ pub fn validate_values(filters: &[Filter], key: &str, known: &[&str]) -> Result<
     }
 }
 
-/// Checks that the conditions on `key` are true or false.
+/// Checks that the filters on `key` have boolean values.
 pub fn validate_bool(filters: &[Filter], key: &str) -> Result<()> {
     validate_values(filters, key, &["true", "false", "1", "0"])
 }
 
-/// Whether the value of a condition checked by [`validate_bool`] is true.
+/// Whether a filter value checked by [`validate_bool`] is true.
 pub fn is_true(value: &str) -> bool {
     value == "1" || value.eq_ignore_ascii_case("true")
 }
 
-/// The values of all conditions on `key`.
+/// The values of all filters on `key`.
 pub fn values<'a>(filters: &'a [Filter], key: &'a str) -> impl Iterator<Item = &'a str> {
     filters.iter().filter(move |filter| filter.key == key).map(|filter| filter.value.as_str())
 }

@@ -20,7 +20,7 @@ fn with_value(arg: Arg) -> Arg {
         .default_missing_value("true")
         .default_value("false")
         .value_parser(bool_parser())
-        // As in Docker, the last of several wins.
+        // As in Docker, the last occurrence of a repeated flag wins.
         .overrides_with(id)
 }
 

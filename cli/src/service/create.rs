@@ -4,7 +4,7 @@ use super::content_flags::ContentOptions;
 use super::dry_run::DryRun;
 use super::endpoint_flags::{NetworkArg, PublishedPorts};
 use super::env_file;
-use super::flags::{CommonOptions, EnvVarArg, ModeArg, main, set_env};
+use super::flags::{CommonOptions, EnvVarArg, ModeArg, main_container, set_env};
 use super::health::HealthOptions;
 use super::placement::PlacementOptions;
 use super::registry_flags::RegistryOptions;
@@ -157,7 +157,7 @@ impl SpecOptions {
     pub fn into_spec(self) -> Result<ServiceSpec> {
         let mode = self.mode.into_mode();
         let mut task = TaskSpec::default();
-        let container = main(&mut task);
+        let container = main_container(&mut task);
         *container = ContainerSpec::new(self.image);
         container.args = self.args;
         container.labels = self.container_labels.into_iter().collect();

@@ -1,6 +1,6 @@
 //! Options for connections to a service.
 
-use super::flags::put;
+use super::flags::push_unique;
 use super::removals::removal_warnings;
 use crate::Failure;
 use clap::ValueEnum;
@@ -77,7 +77,7 @@ impl NetworkArg {
     /// with aliases must use network IDs.
     pub fn network_names(joined: &[Self]) -> Option<Vec<String>> {
         let mut names = Vec::new();
-        joined.iter().for_each(|Self(joined)| put(&mut names, joined.network.clone()));
+        joined.iter().for_each(|Self(joined)| push_unique(&mut names, joined.network.clone()));
         joined.iter().all(|Self(joined)| joined.aliases.is_empty()).then_some(names)
     }
 

@@ -50,7 +50,7 @@ pub fn set_env(env: &mut Vec<EnvVar>, variable: EnvVar) {
 }
 
 /// Adds a value to a list that does not have it yet.
-pub fn put<T: PartialEq>(list: &mut Vec<T>, value: T) {
+pub fn push_unique<T: PartialEq>(list: &mut Vec<T>, value: T) {
     if !list.contains(&value) {
         list.push(value);
     }
@@ -59,7 +59,7 @@ pub fn put<T: PartialEq>(list: &mut Vec<T>, value: T) {
 /// Removes the `removed` values from a list, then appends the `new` values that are not already present.
 pub fn update_list<T: PartialEq>(list: &mut Vec<T>, removed: &[T], new: Vec<T>) {
     list.retain(|value| !removed.contains(value));
-    new.into_iter().for_each(|value| put(list, value));
+    new.into_iter().for_each(|value| push_unique(list, value));
 }
 
 /// The restart condition, as an option's value.
@@ -249,7 +249,7 @@ impl CommonOptions {
             LossArg::Wait => OnNodeLoss::Wait,
         });
         task.on_node_loss = loss.or(task.on_node_loss);
-        let container = main(task);
+        let container = main_container(task);
         set(&mut container.stop_grace, self.stop_grace_period);
         set_text(&mut container.stop_signal, self.stop_signal);
         set_text(&mut container.user, self.user);
@@ -262,14 +262,14 @@ impl CommonOptions {
 }
 
 /// The container to which the options apply.
-pub fn main(task: &mut TaskSpec) -> &mut ContainerSpec {
+pub fn main_container(task: &mut TaskSpec) -> &mut ContainerSpec {
     if task.containers.is_empty() {
         task.containers.push(ContainerSpec::new(""));
     }
     &mut task.containers[0]
 }
 
-/// Sets a field, if there is a value for it.
+/// Overwrites `field` if `value` is set.
 pub fn set<T>(field: &mut T, value: Option<T>) {
     if let Some(value) = value {
         *field = value;

@@ -1,6 +1,6 @@
 //! `--init`, `--cap-add`, `--ulimit`, `--limit-pids`, …: per-container options, with Docker's names.
 
-use super::flags::{put, update_list};
+use super::flags::{push_unique, update_list};
 use super::removals::removal_warnings;
 use super::security::SecurityOption;
 use crate::Failure;
@@ -84,7 +84,7 @@ pub struct ContainerOptions {
 
 impl ContainerOptions {
     pub fn apply(self, task: &mut TaskSpec) -> Result<(), Failure> {
-        let container = super::flags::main(task);
+        let container = super::flags::main_container(task);
         container.init = self.init.unwrap_or(container.init);
         container.tty = self.tty.unwrap_or(container.tty);
         let profile = &mut container.options;
@@ -98,11 +98,11 @@ impl ContainerOptions {
         // Adding a capability removes it from the drop list, and vice versa. If both are requested, it is dropped.
         for name in self.cap_add.iter().map(|name| normalize_capability(name)) {
             profile.cap_drop.retain(|other| *other != name);
-            put(&mut profile.cap_add, name);
+            push_unique(&mut profile.cap_add, name);
         }
         for name in self.cap_drop.iter().map(|name| normalize_capability(name)) {
             profile.cap_add.retain(|other| *other != name);
-            put(&mut profile.cap_drop, name);
+            push_unique(&mut profile.cap_drop, name);
         }
         for option in self.security {
             option.apply(profile)?;

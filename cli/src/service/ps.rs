@@ -190,7 +190,7 @@ fn render(
                 desired_state(task).eq_ignore_ascii_case(state)
             })
     });
-    // By service and slot, and within a slot from the newest task to the oldest.
+    // Sort by service and slot, and within a slot from the newest task to the oldest.
     tasks.sort_by(|a, b| slot_key(a).cmp(&slot_key(b)).then(b.meta.number.cmp(&a.meta.number)));
     let mut before = None;
     let mut rows = Vec::new();

@@ -58,7 +58,7 @@ fn is_changed(object: &Object) -> bool {
     object.done() != Done::Unchanged
 }
 
-/// The result for one object.
+/// Formats the result line for one object.
 pub fn line(object: &Object) -> String {
     let done = match object.done() {
         Done::Created => "created",

@@ -3,7 +3,9 @@
 use super::content_flags::ContentChanges;
 use super::dry_run::DryRun;
 use super::endpoint_flags::{NetworkArg, PublishedPorts, TargetPort, replaces_port};
-use super::flags::{CommonOptions, EnvVarArg, ShellWords, main, parse_shell_words, set_env, update_list};
+use super::flags::{
+    CommonOptions, EnvVarArg, ShellWords, main_container, parse_shell_words, set_env, update_list,
+};
 use super::health::HealthOptions;
 use super::placement::PlacementChanges;
 use super::registry_flags::RegistryOptions;
@@ -130,7 +132,7 @@ impl Update {
         }
         let task = Arc::make_mut(&mut spec.task);
         task.addresses.retain(|network, _| task.networks.contains(network));
-        absent.extend(self.absent(&spec));
+        absent.extend(self.removal_warnings(&spec));
         self.apply(&mut spec).with_context(what)?;
         cx.print_warnings(&absent)?;
         let request = pb::UpdateServiceRequest { abandon_data, ..build_request(&service, &spec) };
@@ -147,7 +149,7 @@ impl Update {
     }
 
     /// Warnings about attempts to remove settings that the spec does not have.
-    fn absent(&self, spec: &ServiceSpec) -> Vec<String> {
+    fn removal_warnings(&self, spec: &ServiceSpec) -> Vec<String> {
         let task = &spec.task;
         let Some(container) = task.containers.first() else { return Vec::new() };
         let has_variable = |name: &String| container.env.iter().any(|variable| variable.name == *name);
@@ -213,7 +215,7 @@ impl Update {
             task.placement.platforms.clear();
         }
 
-        let container = main(task);
+        let container = main_container(task);
         if let Some(image) = self.image {
             container.image = image;
             container.image_digest = None;
@@ -339,7 +341,11 @@ mod tests {
         let spec = samples::sample_service("web").spec;
         let there =
             ["--env-rm=A", "--label-rm=tier", "--mount-rm=/data/", "--constraint-rm=node.labels.disk==ssd"];
-        assert!(update(&there).absent(&spec).is_empty(), "{:?}", update(&there).absent(&spec));
+        assert!(
+            update(&there).removal_warnings(&spec).is_empty(),
+            "{:?}",
+            update(&there).removal_warnings(&spec)
+        );
         assert!(updated(&there).expect("it applies").task.containers[0].mounts.len() == 1);
         for option in [
             "--env-rm PASSWORD",
@@ -365,7 +371,7 @@ mod tests {
         ] {
             let argv: Vec<&str> = option.split(' ').collect();
             let expected = format!("{option} has no effect: not set on the service");
-            assert_eq!(update(&argv).absent(&spec), [expected]);
+            assert_eq!(update(&argv).removal_warnings(&spec), [expected]);
         }
     }
 

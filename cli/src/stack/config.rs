@@ -1,6 +1,6 @@
 //! `rswarm stack config -c compose.yaml`
 
-use super::project::checked;
+use super::project::validate_name;
 use super::request::{self, DeployMode};
 use super::source::{FileOptions, ProjectSource};
 use crate::Context;
@@ -54,7 +54,7 @@ impl Config {
             return Ok(());
         }
         let name = match &self.name {
-            Some(name) => checked(name)?.to_owned(),
+            Some(name) => validate_name(name)?.to_owned(),
             None if source.is_nameless() => "default".to_owned(),
             None => source.name(cx)?,
         };
@@ -65,7 +65,7 @@ impl Config {
                 write!(cx.out, "{}", load::write(&project.root))?;
                 cx.out.flush()?;
             }
-            source.set_existing(ExistingObjects { takes_uploads: true, ..ExistingObjects::default() });
+            source.set_existing(ExistingObjects { supports_uploads: true, ..ExistingObjects::default() });
             return validate(&name, source.load_declared(cx, &name)?);
         }
         source.print_diagnostics(cx, &project.diagnostics)?;

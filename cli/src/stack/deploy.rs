@@ -78,7 +78,7 @@ pub async fn deploy(
 ) -> Result<()> {
     let what = || format!("cannot deploy `{name}`");
     let (first, mut deployed) = (source.read(name)?, DeployedState::default());
-    if first.is_whole() && (!first.paths.is_empty() || has_volumes(&first)) {
+    if first.is_valid() && (!first.paths.is_empty() || has_volumes(&first)) {
         deployed = DeployedState::find(&mut cx.client().await?, name, &first, mode.prune)
             .await
             .with_context(what)?;

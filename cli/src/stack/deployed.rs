@@ -19,7 +19,7 @@ pub(super) struct DeployedState {
     pub(super) existing_objects: ExistingObjects,
     /// The uploads that its services mount, by volume and path.
     pub(super) uploads: BTreeMap<(String, String), Upload>,
-    /// The times of imports, by volume.
+    /// The time at which each imported volume was imported.
     pub(super) import_times: BTreeMap<String, u64>,
     stack_name: String,
     /// Whether this deployment removes the stack's services that it does not declare.
@@ -50,7 +50,7 @@ impl DeployedState {
             }
             listed => listed.into_message()?.volumes,
         };
-        deployed.existing_objects.takes_uploads = true;
+        deployed.existing_objects.supports_uploads = true;
         for listed in volumes {
             let current = listed.copies.iter().filter(|it| !it.stale).filter_map(|it| it.copy.as_ref());
             let imported_at = current.map(|copy| copy.imported_at_ms).max().filter(|at| *at != 0);

@@ -52,7 +52,7 @@ pub fn normalize_name(name: &str) -> String {
 }
 
 /// Validates a user-provided project name.
-pub fn checked(name: &str) -> Result<&str, Failure> {
+pub fn validate_name(name: &str) -> Result<&str, Failure> {
     let normal = normalize_name(name);
     if !name.is_empty() && normal == name {
         return Ok(name);
@@ -89,10 +89,11 @@ mod tests {
         {
             assert_eq!(normalize_name(directory), name);
         }
-        assert_eq!(checked("shop-2").ok(), Some("shop-2"));
-        let error = crate::failure::format_error(&checked("My Shop").expect_err("a capital letter").into());
+        assert_eq!(validate_name("shop-2").ok(), Some("shop-2"));
+        let error =
+            crate::failure::format_error(&validate_name("My Shop").expect_err("a capital letter").into());
         assert!(error.contains("try `myshop`"), "{error}");
-        assert!(checked("").is_err());
+        assert!(validate_name("").is_err());
     }
 
     #[test]

@@ -135,7 +135,7 @@ impl ProjectSource {
             return Ok(builtin.name().to_owned());
         }
         if let Some(name) = project::non_empty_variable(&self.files.variables, "COMPOSE_PROJECT_NAME") {
-            return Ok(project::checked(name)?.to_owned());
+            return Ok(project::validate_name(name)?.to_owned());
         }
         if let Some(name) = in_files(self)? {
             return Ok(name);

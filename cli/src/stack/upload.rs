@@ -140,7 +140,7 @@ impl Uploader<'_> {
             is_absent || local.is_file() == mounted.is_file,
             "it is no longer a directory, but its volume was created for one"
         );
-        if !self.deployed.existing_objects.takes_uploads {
+        if !self.deployed.existing_objects.supports_uploads {
             ensure!(
                 is_absent && has_volume,
                 "some managers run an older version of rswarm; upgrade them first"

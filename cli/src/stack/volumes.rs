@@ -20,7 +20,7 @@ pub struct StackVolumes {
     pub external: Vec<String>,
 }
 
-/// The volumes that these services have.
+/// Lists the stack's volumes that these services mount.
 pub async fn list_stack_volumes(
     client: &mut Client,
     stack: &str,

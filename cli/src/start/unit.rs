@@ -109,7 +109,7 @@ fn enable_unit() -> Result<bool> {
     Ok(is_disabled)
 }
 
-/// The unit for a binary.
+/// Renders the unit file for the given binary path.
 fn render(binary: &Path) -> Result<String> {
     let path = binary.to_string_lossy();
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@".contains(c);

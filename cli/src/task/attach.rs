@@ -103,7 +103,7 @@ pub enum SessionEnd {
     /// The task exited successfully.
     Done,
     /// The user has detached.
-    Left,
+    Detached,
 }
 
 impl Attach {
@@ -157,7 +157,7 @@ impl Attach {
         tokio::select! {
             Some(()) = detached.recv() => {
                 writeln!(cx.err, "read escape sequence")?;
-                Ok(SessionEnd::Left)
+                Ok(SessionEnd::Detached)
             }
             Some(()) = interrupted.recv() => bail!(SilentExit(ExitStatus::Interrupted as u8)),
             ended = relay_output(cx, &self.task, "the task", &mut output, &credit) => ended.map(|()| SessionEnd::Done),

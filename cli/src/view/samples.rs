@@ -14,7 +14,7 @@ fn sample_meta(number: u64) -> Meta {
     Meta { number, version: 7, created_at: CREATED_AT, updated_at: CREATED_AT }
 }
 
-/// A node; those with an id below 10 are managers.
+/// A sample node, which is a manager if its ID is below 10.
 pub fn sample_node(hostname: &str, id: u64) -> Node {
     let manager = id < 10;
     Node {

@@ -16,7 +16,7 @@ const FULL_FETCH_INTERVAL: Duration = Duration::from_secs(30);
 /// The services whose tasks may have changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ChangedServices {
-    /// Their ids.
+    /// The IDs of the changed services.
     pub(super) services: BTreeSet<String>,
     /// Whether all services may be affected, because a node has changed.
     pub(super) affects_all: bool,

@@ -105,15 +105,15 @@ pub struct Snapshot {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DisplayStatus {
-    /// It has failed, or is not working correctly.
+    /// The object has failed, or is not working correctly.
     Bad,
-    /// It is waiting for something else.
+    /// The object is waiting for something else.
     Waiting,
-    /// It is being prepared, started, changed or stopped.
+    /// The object is being prepared, started, changed or stopped.
     Busy,
-    /// It is healthy.
+    /// The object is healthy.
     Good,
-    /// It has finished, or is intentionally out of service.
+    /// The object has finished, or is intentionally out of service.
     #[default]
     Ended,
 }
@@ -125,7 +125,7 @@ pub struct Cluster {
     pub id: String,
     /// The hostname of the node that responded.
     pub node: String,
-    /// The version of its daemon.
+    /// The daemon version of the node that responded.
     pub version: String,
     /// The leader's hostname; empty if there is no leader.
     pub leader: String,
@@ -159,7 +159,7 @@ pub struct Problem {
     /// The description.
     #[serde(rename = "words")]
     pub message: String,
-    /// 0 if unknown.
+    /// When the problem began; 0 if unknown.
     pub since_ms: u64,
     /// A command that shows details.
     pub command: String,

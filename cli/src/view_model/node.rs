@@ -32,7 +32,7 @@ pub struct Node {
     pub nano_cpus: u64,
     /// The CPU that its tasks have reserved, in nano-CPUs.
     pub reserved_nano_cpus: u64,
-    /// Its memory.
+    /// The node's memory capacity.
     pub memory_bytes: u64,
     /// The memory that its tasks have reserved.
     pub reserved_memory_bytes: u64,

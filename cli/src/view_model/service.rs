@@ -49,7 +49,7 @@ pub struct ServiceUpdate {
     pub is_paused: bool,
     /// Whether slots are still to be replaced.
     pub is_open: bool,
-    /// When it began, or was completed.
+    /// When the update started or completed.
     pub since_ms: u64,
     /// A human-readable message.
     #[serde(rename = "words")]
@@ -59,7 +59,7 @@ pub struct ServiceUpdate {
 }
 
 impl Service {
-    /// `is_impaired` says whether the service has a listed problem.
+    /// Builds the view of a service. `is_impaired` says whether the service has a listed problem.
     pub(super) fn new(
         service: &model::Service,
         status: pb::ServiceStatus,

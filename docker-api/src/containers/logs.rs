@@ -53,7 +53,7 @@ async fn send_lines(
     sender: mpsc::Sender<io::Result<Bytes>>,
 ) {
     // Whether the last line of each stream was partial.
-    let mut goes_on = [false; 2];
+    let mut was_partial = [false; 2];
     loop {
         let line = tokio::select! {
             () = sender.closed() => return,
@@ -61,7 +61,7 @@ async fn send_lines(
         };
         let chunk = match line {
             Ok(Some(line)) => {
-                let continues = std::mem::replace(&mut goes_on[usize::from(line.stderr)], line.partial);
+                let continues = std::mem::replace(&mut was_partial[usize::from(line.stderr)], line.partial);
                 form.render(&line, continues).map(Ok)
             }
             Ok(None) => return,

@@ -11,7 +11,7 @@ use std::io;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A measurement of a container, with its time.
 #[derive(Clone, Copy, Default)]
@@ -43,7 +43,7 @@ pub(crate) async fn stats(api: &Api, call: &Call, name: &str) -> Result<Reply, F
     if call.query_flag("one-shot") {
         return Ok(Reply::json(&subject.render(Sample::default(), first)));
     }
-    tokio::time::sleep(INTERVAL).await;
+    tokio::time::sleep(SAMPLE_INTERVAL).await;
     let second = subject.measure().await?;
     Ok(Reply::json(&subject.render(first, second)))
 }
@@ -61,7 +61,7 @@ impl StatsSource {
         loop {
             tokio::select! {
                 () = sender.closed() => return,
-                () = tokio::time::sleep(INTERVAL) => {}
+                () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
             }
             let Ok(now) = self.measure().await else { return };
             let line = format!("{}\n", self.render(before, now));

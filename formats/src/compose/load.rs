@@ -237,7 +237,7 @@ impl<'a> Loader<'a> {
             }
             for key in ["command", "entrypoint"] {
                 if let Some(command) = service.get(key)
-                    && command.text().is_some_and(hints::has_odd_space)
+                    && command.text().is_some_and(hints::has_non_yaml_whitespace)
                 {
                     let text = "contains a character such as a no-break space, which looks like a space but does not separate arguments";
                     self.add_diagnostic(
@@ -350,7 +350,7 @@ impl<'a> Loader<'a> {
     }
 }
 
-/// The beginning of a file.
+/// The location of the start of a file.
 fn start(file: &str) -> Location {
     Location { file: file.into(), line: 1, column: 1 }
 }

@@ -28,7 +28,7 @@ pub struct Options {
 pub struct Project {
     /// The project's name, if there is one.
     pub name: Option<String>,
-    /// The whole file.
+    /// The root of the merged tree.
     pub root: Node,
     /// The keys of the services that are left out because of their profiles.
     pub disabled: BTreeSet<String>,

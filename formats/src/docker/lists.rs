@@ -199,7 +199,7 @@ mod tests {
         assert_eq!(declared.services.keys().collect::<Vec<_>>(), ["web"]);
         assert_eq!(declared.networks.keys().collect::<Vec<_>>(), ["front"]);
         assert_eq!(declared.services["web"].networks[0].network, "front");
-        assert!(!declared.is_whole());
+        assert!(!declared.is_valid());
         let diagnostics =
             declared.diagnostics.iter().map(|warning| format!("{:?} {warning}", warning.outcome));
         assert_eq!(

@@ -223,7 +223,7 @@ fn compare(path: &str, model: &Json, sent: &Json, differences: &mut Vec<Differen
                     || model[key] == json!({})
                     || path.is_empty() && key == "Name";
                 if of_client.contains_key(key) || !is_filled_in {
-                    // RFC 6901
+                    // Escape the key for use in a JSON pointer (RFC 6901).
                     let path = format!("{path}/{}", key.replace('~', "~0").replace('/', "~1"));
                     compare(&path, &model[key], &sent[key], differences);
                 }

@@ -1,4 +1,4 @@
-//! Settings of single containers.
+//! Parses the short forms of container settings.
 
 use rswarm_control::model::{Device, HOST_GATEWAY_ADDR, Ulimit, Userns, parse_cdi_name};
 use std::net::IpAddr;
@@ -63,7 +63,7 @@ pub fn parse_device(text: &str) -> Result<Device, String> {
     Ok(Device { source: source.into(), target: target.into(), access: access.into() })
 }
 
-/// The model's name of a capability: in capitals and without `CAP_`.
+/// Normalizes a capability name: uppercase and without `CAP_`.
 pub fn normalize_capability(name: &str) -> String {
     let upper = name.to_ascii_uppercase();
     upper.strip_prefix("CAP_").unwrap_or(&upper).to_owned()

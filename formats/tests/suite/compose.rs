@@ -389,8 +389,8 @@ fn keys_without_effect_are_noted_and_impossible_ones_rejected() {
         let warning = found.unwrap_or_else(|| panic!("{name}: {:?}", declared.diagnostics));
         assert_eq!(warning.line, 4, "{name}");
         assert!(key.warning.ends_with(&warning.text), "{name}: {}", warning.text);
-        assert_eq!(declared.is_whole(), key.outcome == Outcome::Noted, "{name}");
-        assert!(with(&format!("{name}: false")).is_whole(), "{name}: it asks for nothing");
+        assert_eq!(declared.is_valid(), key.outcome == Outcome::Noted, "{name}");
+        assert!(with(&format!("{name}: false")).is_valid(), "{name}: it asks for nothing");
     }
 }
 
@@ -432,7 +432,7 @@ fn rejections_say_what_to_do() {
         );
         assert!(!declared.services.contains_key("shop_web"), "{line}");
     }
-    assert!(with("build: .").is_whole(), "there is an image");
+    assert!(with("build: .").is_valid(), "there is an image");
     let built = declared("services:\n  web:\n    build: .\n");
     let rejected = diagnostics(&built, Outcome::Rejected);
     assert!(rejected.len() == 1 && rejected[0].contains("push it to a registry"), "{rejected:?}");

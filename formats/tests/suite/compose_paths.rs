@@ -6,7 +6,7 @@ use rswarm_formats::files::{Declared, ExistingObjects, Files, LocalPath, Outcome
 
 fn declare(services: &str, existing: ExistingObjects) -> Declared {
     let mut files =
-        Files { existing: ExistingObjects { takes_uploads: true, ..existing }, ..Files::default() };
+        Files { existing: ExistingObjects { supports_uploads: true, ..existing }, ..Files::default() };
     files.contents.insert("compose.yaml".into(), format!("services: {{{services}}}").into());
     let options =
         Options { files: vec!["compose.yaml".into()], name: Some("s".into()), ..Options::default() };

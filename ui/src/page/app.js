@@ -6,13 +6,13 @@ import { events } from './events.js';
 import { logs } from './logs.js';
 import { now } from './now.js';
 import { node, service } from './object.js';
-import { count, lasting, now as clock, setClock } from './words.js';
+import { count, formatDuration, now as clock, setClock } from './words.js';
 
 const SCREENS = { '': now, service, node, logs, events, deploy };
 const [main, state, news] = ['main', 'state', 'news'].map((id) => document.getElementById(id));
 let connected = false;
 let last = {};
-let due = false;
+let isRedrawPending = false;
 let announced = null;
 // The status that the header last showed.
 let shown = 'good';
@@ -20,7 +20,7 @@ let shown = 'good';
 // A screen takes the rest of the URL and a redraw callback, and returns its title, content and post-render hook. Its
 // `leave` property is called on navigation.
 function show() {
-  due = false;
+  isRedrawPending = false;
   const [name, ...rest] = location.hash.replace(/^#\/?/, '').split('/');
   const screen = SCREENS[name] || now;
   const address = location.hash;
@@ -36,7 +36,7 @@ function show() {
     draw(main, [h('p', {}, 'Loading…')]);
     return;
   }
-  const { title, content, after } = screen(rest.join('/'), later);
+  const { title, content, after } = screen(rest.join('/'), redraw);
   document.title = `${title} · rswarm`;
   draw(main, h('main', {}, content).children);
   after?.();
@@ -49,20 +49,20 @@ function show() {
     main.focus({ preventScroll: true });
     scrollTo(0, 0);
   }
-  head();
+  drawHeader();
 }
 
 // Schedules one redraw for many changes.
-function later() {
-  if (!due) requestAnimationFrame(show);
-  due = true;
+function redraw() {
+  if (!isRedrawPending) requestAnimationFrame(show);
+  isRedrawPending = true;
 }
 
-function head() {
+function drawHeader() {
   const { trouble, behind_s: behind, leader, leaderless_since_ms: since, node, version } = board.cluster || {};
   const [kind, words] = !connected ? ['lost', 'Lost connection to `rswarm ui`. Showing the last known state.']
     : trouble ? ['silent', `Cluster unavailable: ${trouble}.`]
-      : since ? ['leaderless', `No leader for ${lasting(clock() - since)}: the cluster is read-only, and tasks keep running.`]
+      : since ? ['leaderless', `No leader for ${formatDuration(clock() - since)}: the cluster is read-only, and tasks keep running.`]
         : behind ? ['old', `Data is ${behind} s old.`]
           : ['good', `${node} · leader: ${leader || 'none'} · rswarm ${version}`];
   draw(state, [words]);
@@ -75,39 +75,39 @@ function head() {
   announced = problems;
 }
 
-async function enter() {
-  const word = location.hash.match(/^#enter=(\w+)/)?.[1];
-  if (word) {
+async function signIn() {
+  const token = location.hash.match(/^#enter=(\w+)/)?.[1];
+  if (token) {
     history.replaceState(null, '', '/');
     // If the token was already used, this browser may still have the cookie.
-    await fetch('/enter', { method: 'POST', body: word });
+    await fetch('/enter', { method: 'POST', body: token });
   }
-  const answer = await fetch('/session');
-  setClock(answer.headers.get('date'));
-  if (!answer.ok) throw new Error(await answer.text());
+  const response = await fetch('/session');
+  setClock(response.headers.get('date'));
+  if (!response.ok) throw new Error(await response.text());
 }
 
-function refused(error) {
+function showSessionError(error) {
   draw(main, [h('h1', {}, 'Session unavailable'), h('p', {}, error.message)]);
 }
 
 try {
-  await enter();
+  await signIn();
   window.addEventListener('hashchange', show);
   // Following the link would navigate to another screen.
   document.querySelector('.skip').onclick = (event) => {
     event.preventDefault();
     main.focus();
   };
-  const again = follow(later, (isLinked, isRefused) => {
-    connected = isLinked;
-    later();
+  const reconnect = follow(redraw, (isConnected, isRejected) => {
+    connected = isConnected;
+    redraw();
     // The browser reconnects automatically unless the server rejected it.
-    if (isRefused) enter().then(again, refused);
+    if (isRejected) signIn().then(reconnect, showSessionError);
   });
   show();
   // Ages change even without updates from the server.
-  setInterval(() => document.hidden || later(), 10_000);
+  setInterval(() => document.hidden || redraw(), 10_000);
 } catch (error) {
-  refused(error);
+  showSessionError(error);
 }

@@ -5,7 +5,7 @@ export const board = {
   node: new Map(), service: new Map(), task: new Map(), event: new Map(),
   // The tasks of each node and each service.
   on: new Map(), of: new Map(),
-  // Nodes whose tasks or facts have changed since they were drawn.
+  // Nodes whose tasks or properties have changed since they were drawn.
   touched: new Set(),
 };
 
@@ -30,7 +30,7 @@ function move(map, from, to, id) {
 }
 
 // A task's node, or '' if it is unassigned.
-const place = (task) => task && (task.node || '');
+const nodeOf = (task) => task && (task.node || '');
 
 function put(key, object) {
   const slash = key.indexOf('/');
@@ -44,30 +44,30 @@ function put(key, object) {
   else board[kind].delete(id);
   if (kind === 'node') board.touched.add(id);
   if (kind !== 'task') return;
-  const [from, to] = [place(before), place(object)];
+  const [from, to] = [nodeOf(before), nodeOf(object)];
   move(board.on, from, to, id);
   move(board.of, before?.service, object?.service, id);
   board.touched.add(from).add(to);
 }
 
-export function take({ set, gone }) {
+export function applyDelta({ set, gone }) {
   for (const key of gone) put(key);
   for (const key in set) put(key, set[key]);
 }
 
-// Subscribes to the server. Calls `changed` after each message, and `linked` on connect or disconnect, with whether the
-// browser has given up. Returns a function that reconnects.
+// Subscribes to the server. Calls `changed` after each message, and `onConnection` on connect or disconnect, with
+// whether the browser has given up. Returns a function that reconnects.
 //
 // A hidden page disconnects, because browsers open only six connections per server. It catches up when shown again.
-export function follow(changed, linked) {
+export function follow(changed, onConnection) {
   const read = () => {
     const { type, data, lastEventId } = unread.shift();
     if (unread.length) setTimeout(read);
     if (type === 'all') clear();
-    const news = JSON.parse(data);
-    take(news);
+    const delta = JSON.parse(data);
+    applyDelta(delta);
     // Only the last part of a long message has a version and triggers a redraw.
-    if (news.goes_on) return;
+    if (delta.goes_on) return;
     seen = lastEventId;
     changed();
   };
@@ -76,15 +76,15 @@ export function follow(changed, linked) {
     for (const name of ['all', 'change']) source.addEventListener(name, (message) => {
       if (unread.push(message) === 1) setTimeout(read);
     });
-    source.onopen = () => linked(true, false);
-    source.onerror = ({ target }) => linked(false, target.readyState === EventSource.CLOSED);
+    source.onopen = () => onConnection(true, false);
+    source.onerror = ({ target }) => onConnection(false, target.readyState === EventSource.CLOSED);
   };
-  const adapt = () => {
+  const reconnect = () => {
     source?.close();
     source = null;
     if (!document.hidden) open();
   };
-  document.addEventListener('visibilitychange', adapt);
-  adapt();
-  return adapt;
+  document.addEventListener('visibilitychange', reconnect);
+  reconnect();
+  return reconnect;
 }

@@ -6,21 +6,21 @@ import { part } from './part.js';
 
 const draft = { name: '', text: '', prune: false };
 // The response to the last request: a plan, a result, or an error.
-let told = {};
+let result = {};
 
-async function ask(path, content, later) {
-  told = { isOpen: true };
-  later();
+async function request(path, content, redraw) {
+  result = { isPending: true };
+  redraw();
   try {
-    told = await send(path, content);
+    result = await send(path, content);
   } catch (error) {
-    told = { failed: error.message };
+    result = { failed: error.message };
   }
-  later();
+  redraw();
 }
 
 // Selects a line of the text.
-function show(line) {
+function selectLine(line) {
   const field = document.getElementById('text');
   const start = field.value.split('\n').slice(0, line - 1).join('\n').length + (line > 1 ? 1 : 0);
   const end = field.value.indexOf('\n', start);
@@ -28,11 +28,11 @@ function show(line) {
   field.setSelectionRange(start, end < 0 ? field.value.length : end);
 }
 
-const remark = ({ line, text, is_refused: isRefused }) => h('li', {},
-  h('button', { type: 'button', onclick: () => show(line) }, `Line ${line}`), ` ${isRefused ? 'error: ' : ''}${text}`);
+const diagnostic = ({ line, text, is_refused: isRefused }) => h('li', {},
+  h('button', { type: 'button', onclick: () => selectLine(line) }, `Line ${line}`), ` ${isRefused ? 'error: ' : ''}${text}`);
 
-function plan({ plan: one, diff, warnings, is_settled: isSettled }, later) {
-  const { items: moves, more } = part('tasks', one.tasks.filter(({ what }) => what !== 'stays'), later);
+function plan({ plan: one, diff, warnings, is_settled: isSettled }, redraw) {
+  const { items: moves, more } = part('tasks', one.tasks.filter(({ what }) => what !== 'stays'), redraw);
   return [
     h('h2', {}, 'Plan'),
     warnings.map((warning) => h('p', { class: 'note' }, warning)),
@@ -41,37 +41,37 @@ function plan({ plan: one, diff, warnings, is_settled: isSettled }, later) {
       h('td', {}, task.name), h('td', {}, task.now || '–'), h('td', {}, task.then || '–'), h('td', {}, task.what)))),
     more,
     !isSettled && h('p', { class: 'note' }, 'With this plan, the cluster will NOT reach the desired state.'),
-    h('p', {}, h('button', { type: 'button', onclick: () => ask('/apply', { plan: one.plan }, later) }, 'Apply plan')),
+    h('p', {}, h('button', { type: 'button', onclick: () => request('/apply', { plan: one.plan }, redraw) }, 'Apply plan')),
   ];
 }
 
-function outcome(later) {
-  if (told.isOpen) return h('p', {}, 'Working…');
-  if (told.failed) return [h('h2', {}, 'Failed'), h('p', { class: 'note' }, told.failed)];
-  if (told.objects) {
+function outcome(redraw) {
+  if (result.isPending) return h('p', {}, 'Working…');
+  if (result.failed) return [h('h2', {}, 'Failed'), h('p', { class: 'note' }, result.failed)];
+  if (result.objects) {
     const services = [...board.service].filter(([, one]) => one.stack === draft.name).sort(([, a], [, b]) => byName(a.name, b.name));
     return [
-      h('h2', {}, 'Applied'), told.warnings.map((warning) => h('p', { class: 'note' }, warning)),
-      h('ul', {}, told.objects.map((line) => h('li', {}, line))),
+      h('h2', {}, 'Applied'), result.warnings.map((warning) => h('p', { class: 'note' }, warning)),
+      h('ul', {}, result.objects.map((line) => h('li', {}, line))),
       h('p', {}, services.map(([id, one]) => [link(`service/${id}`, one.name), ' '])),
     ];
   }
   return [
-    told.remarks?.length > 0 && [h('h2', {}, 'Errors and warnings'), h('ul', {}, told.remarks.map(remark))],
-    told.plan && plan(told, later),
+    result.remarks?.length > 0 && [h('h2', {}, 'Errors and warnings'), h('ul', {}, result.remarks.map(diagnostic))],
+    result.plan && plan(result, redraw),
   ];
 }
 
-export function deploy(_, later) {
+export function deploy(_, redraw) {
   // A plan belongs to the text from which it was made.
   const change = (name, value) => {
     draft[name] = value;
-    told = {};
-    later();
+    result = {};
+    redraw();
   };
   const submit = (event) => {
     event.preventDefault();
-    ask('/plan', draft, later);
+    request('/plan', draft, redraw);
   };
   return {
     title: 'Deploy',
@@ -84,8 +84,8 @@ export function deploy(_, later) {
           ' Remove objects that are no longer in the file'),
         h('label', { for: 'text', class: 'whole-line' }, 'Compose file'),
         h('textarea', { id: 'text', required: true, rows: 16, spellcheck: 'false', oninput: ({ target }) => change('text', target.value) }, draft.text),
-        h('button', { disabled: told.isOpen }, 'Show plan')),
-      h('div', { role: 'status' }, outcome(later)),
+        h('button', { disabled: result.isPending }, 'Show plan')),
+      h('div', { role: 'status' }, outcome(redraw)),
     ],
   };
 }

@@ -19,10 +19,10 @@ export function draw(parent, children) {
   }
   let at = parent.firstChild;
   for (const child of children) {
-    const known = child.key === undefined ? at : keyed.get(child.key);
-    const node = known && fits(known, child) ? known : make(child);
+    const existing = child.key === undefined ? at : keyed.get(child.key);
+    const node = existing && canReuse(existing, child) ? existing : createNode(child);
     if (node === at) at = at.nextSibling;
-    else place(parent, node, at);
+    else insert(parent, node, at);
     update(node, child);
   }
   while (at) {
@@ -32,19 +32,19 @@ export function draw(parent, children) {
   }
 }
 
-// An element that is moved would lose the focus.
-function place(parent, node, at) {
+// Inserts an element and restores the focus, which the browser drops when an element moves.
+function insert(parent, node, at) {
   const focused = node.contains(document.activeElement) ? document.activeElement : null;
   parent.insertBefore(node, at);
   focused?.focus({ preventScroll: true });
 }
 
-function fits(node, child) {
+function canReuse(node, child) {
   if (typeof child !== 'object') return node.nodeType === 3;
   return node.drawn?.tag === child.tag && node.drawn.key === child.key;
 }
 
-function make(child) {
+function createNode(child) {
   if (typeof child !== 'object') return document.createTextNode(child);
   const { xmlns } = child.props;
   return xmlns ? document.createElementNS(xmlns, child.tag) : document.createElement(child.tag);

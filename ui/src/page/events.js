@@ -12,11 +12,11 @@ function subject({ kind, id, name, service }) {
   return name || id;
 }
 
-// The output around an event: half a minute before and after it.
-const around = (event) => event.service && board.service.has(event.service)
+// A link to the logs from 30 seconds before to 30 seconds after an event.
+const logsLink = (event) => event.service && board.service.has(event.service)
   && link(`logs/${event.service}/${event.at_ms - 30_000}/${event.at_ms + 30_000}`, 'Logs at this time');
 
-// Events, in this order.
+// Renders a table of events in the given order.
 export function eventRows(events) {
   if (!events.length) return h('p', {}, 'No recent events.');
   return table(['Time', 'Event', 'Object', 'Node', 'Details', 'Logs'], events.map((event) => h('tr', {},
@@ -25,19 +25,19 @@ export function eventRows(events) {
     h('td', {}, subject(event)),
     h('td', {}, board.node.get(event.node)?.name),
     h('td', { class: 'wide' }, event.words),
-    h('td', {}, around(event)))));
+    h('td', {}, logsLink(event)))));
 }
 
-export function events(_, later) {
+export function events(_, redraw) {
   const words = wanted.toLowerCase().split(/\s+/);
   const matches = (event) => {
     const text = `${event.kind} ${event.action} ${event.name} ${event.words} ${board.node.get(event.node)?.name}`.toLowerCase();
     return words.every((word) => text.includes(word));
   };
-  const { items, more } = part('events', [...board.event.values()].filter(matches).toReversed(), later);
+  const { items, more } = part('events', [...board.event.values()].filter(matches).toReversed(), redraw);
   const oninput = ({ target }) => {
     wanted = target.value;
-    later();
+    redraw();
   };
   return {
     title: 'Events',

@@ -5,21 +5,21 @@ import { part } from './part.js';
 import { byName, clock, exact, link, mood, now } from './words.js';
 
 const LINES_MAX = 50_000;
-const HEIGHT = 18;
-const AGAIN_MS = 2000;
+const LINE_HEIGHT = 18;
+const RECONNECT_MS = 2000;
 // How long to read lines before yielding to draw. They may arrive faster than they are read.
 const READ_MS = 20;
-const AMOUNTS = { 'tail=1000': 'Last 1,000 lines', 'since=900000': 'Last 15 minutes', 'since=3600000': 'Last hour', 'tail=-1': 'Everything' };
+const RANGES = { 'tail=1000': 'Last 1,000 lines', 'since=900000': 'Last 15 minutes', 'since=3600000': 'Last hour', 'tail=-1': 'Everything' };
 // Escape sequences and control characters are stripped, including colors.
 const ESCAPES = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)?|[\x00-\x08\x0b-\x1f\x7f]/g;
 
 let run = null;
 let filter = null;
 let search = '';
-let amount = localStorage.getItem('amount') in AMOUNTS ? localStorage.getItem('amount') : 'tail=1000';
+let amount = localStorage.getItem('amount') in RANGES ? localStorage.getItem('amount') : 'tail=1000';
 
 // Notes about missing output always match.
-const finds = (filter) => ([, name, , kind, text]) => kind === 'note' || filter.test(text) || filter.test(name);
+const matcher = (filter) => ([, name, , kind, text]) => kind === 'note' || filter.test(text) || filter.test(name);
 
 // Merges lines by timestamp. Lines from different nodes arrive slightly out of order.
 function merge(all, lines) {
@@ -30,9 +30,9 @@ function merge(all, lines) {
 }
 
 // One log stream. A line is [ms, task, task ID, kind, text, whether it is partial].
-class Run {
+class LogStream {
   lines = [];
-  // The lines that match the filter, or all.
+  // The lines that match the filter, or all lines if there is no filter.
   shown = this.lines;
   filter = null;
   // The number of lines that were read.
@@ -40,18 +40,18 @@ class Run {
   dropped = 0;
   isFollowing = true;
   picked = null;
-  colours = new Map();
+  colors = new Map();
   connection = new AbortController();
-  isOver = false;
+  isClosed = false;
   // The newest timestamp, and its value at the last reconnect. Lines up to then are duplicates.
   newest = 0;
-  known = 0;
+  resumedAt = 0;
 
   // With `isSearch`, the whole log is read, and only matches are kept.
-  constructor(address, later, isSearch = false) {
+  constructor(address, redraw, isSearch = false) {
     const [of, from, until] = address.split('/');
     this.address = address;
-    this.later = later;
+    this.redraw = redraw;
     this.isSearch = isSearch;
     this.ids = of.split(',').map((id) => `of=${id}`).join('&');
     const [kind, value] = (isSearch ? 'tail=-1' : amount).split('=');
@@ -66,11 +66,11 @@ class Run {
   find() {
     if (this.filter === filter) return;
     this.filter = filter;
-    this.shown = filter ? this.lines.filter(finds(filter)) : this.lines;
+    this.shown = filter ? this.lines.filter(matcher(filter)) : this.lines;
   }
 
   async receive(from, end) {
-    while (!this.isOver) {
+    while (!this.isClosed) {
       await visible();
       this.connection = new AbortController();
       try {
@@ -80,45 +80,45 @@ class Run {
       }
       if (end !== 'follow=1') return;
       // The cluster ends the stream if a service is removed, or the daemon is restarted.
-      if (!this.connection.signal.aborted) await new Promise((done) => setTimeout(done, AGAIN_MS));
-      this.known = this.newest;
-      if (this.known) from = `since=${Math.floor(this.known)}`;
+      if (!this.connection.signal.aborted) await new Promise((done) => setTimeout(done, RECONNECT_MS));
+      this.resumedAt = this.newest;
+      if (this.resumedAt) from = `since=${Math.floor(this.resumedAt)}`;
     }
   }
 
   end() {
-    this.isOver = true;
+    this.isClosed = true;
     this.connection.abort();
   }
 
   async follow(address) {
-    const answer = await fetch(address, { signal: this.connection.signal });
-    if (!answer.ok) throw new Error(await answer.text());
-    const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
-    let begun = performance.now();
+    const response = await fetch(address, { signal: this.connection.signal });
+    if (!response.ok) throw new Error(await response.text());
+    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+    let startedAt = performance.now();
     for (let rest = '', part; !(part = await reader.read()).done;) {
       const lines = (rest + part.value).split('\n');
       rest = lines.pop();
       this.add(lines.map((line) => JSON.parse(line)));
-      if (performance.now() - begun < READ_MS) continue;
+      if (performance.now() - startedAt < READ_MS) continue;
       await new Promise((done) => setTimeout(done));
-      begun = performance.now();
+      startedAt = performance.now();
     }
   }
 
   add(lines) {
     let before = this.lines.at(-1)?.[0] || Date.now();
-    let added = lines.filter(([at]) => !at || at > this.known);
+    let added = lines.filter(([at]) => !at || at > this.resumedAt);
     for (const line of added) {
       line[0] ||= before;
       before = line[0];
       if (line[1]) this.newest = Math.max(this.newest, before);
       // If a process redraws a line with carriage returns, keep the last version.
       line[4] = line[4].replace(/\r$/, '').replace(/^.*\r/s, '').replace(ESCAPES, '');
-      if (!this.colours.has(line[1])) this.colours.set(line[1], this.colours.size % 10);
+      if (!this.colors.has(line[1])) this.colors.set(line[1], this.colors.size % 10);
     }
     this.read += added.length;
-    const found = this.filter ? added.filter(finds(this.filter)) : added;
+    const found = this.filter ? added.filter(matcher(this.filter)) : added;
     if (this.isSearch) added = found;
     merge(this.lines, added);
     if (this.shown !== this.lines) merge(this.shown, found);
@@ -130,7 +130,7 @@ class Run {
       if (this.shown !== this.lines) this.shown.splice(0, first);
       this.dropped += excess;
     }
-    this.later();
+    this.redraw();
   }
 }
 
@@ -141,7 +141,7 @@ const visible = () => new Promise((done) => {
 });
 
 // Parses a search: literal text, or a regular expression between slashes.
-function parsed(text) {
+function parseSearch(text) {
   const written = text.match(/^\/(.+)\/$/)?.[1] ?? text.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&');
   try {
     return text ? new RegExp(written, 'i') : null;
@@ -152,7 +152,7 @@ function parsed(text) {
 
 const level = (text) => /\b(error|fatal|panic|critical|exception)\b/i.test(text) ? 'error' : /\bwarn(ing)?\b/i.test(text) ? 'warning' : '';
 
-function marked(text) {
+function highlight(text) {
   const found = filter && text.match(filter);
   if (!found?.[0]) return text;
   const end = found.index + found[0].length;
@@ -160,37 +160,37 @@ function marked(text) {
 }
 
 function row(line) {
-  const [at, name, , kind, text, goesOn] = line;
+  const [at, name, , kind, text, isPartial] = line;
   const classes = [kind === 'note' ? 'note' : level(text), line === run.picked && 'picked'].filter(Boolean).join(' ');
   return h('li', { class: classes, onclick: () => pick(line) },
-    h('span', { class: 'time' }, clock(at), ' '), h('span', { class: `t${run.colours.get(name)}` }, name, ' '), marked(text), goesOn && ' …');
+    h('span', { class: 'time' }, clock(at), ' '), h('span', { class: `t${run.colors.get(name)}` }, name, ' '), highlight(text), isPartial && ' …');
 }
 
 function pick(line) {
   run.picked = line;
   run.isFollowing = false;
-  run.later();
+  run.redraw();
 }
 
 // The same virtual node is reused, so redraws leave its contents alone.
-const VIEW = h('div', { class: 'lines', tabindex: 0, role: 'region', 'aria-label': 'Logs', onscroll: scrolled, onkeydown: key });
+const VIEW = h('div', { class: 'lines', tabindex: 0, role: 'region', 'aria-label': 'Logs', onscroll: onScroll, onkeydown: key });
 
 function paint() {
   const view = document.querySelector('.lines');
   if (!view || !run) return;
-  const height = run.shown.length * HEIGHT;
+  const height = run.shown.length * LINE_HEIGHT;
   if (!view.firstChild) view.append(document.createElement('ol'), document.createElement('p'));
   const [rows, space] = view.children;
   space.style.height = `${height}px`;
   if (run.isFollowing) view.scrollTop = height;
-  const first = Math.max(0, Math.floor(view.scrollTop / HEIGHT) - 10);
-  rows.style.top = `${first * HEIGHT}px`;
-  draw(rows, run.shown.slice(first, first + Math.ceil(view.clientHeight / HEIGHT) + 20).map(row));
+  const first = Math.max(0, Math.floor(view.scrollTop / LINE_HEIGHT) - 10);
+  rows.style.top = `${first * LINE_HEIGHT}px`;
+  draw(rows, run.shown.slice(first, first + Math.ceil(view.clientHeight / LINE_HEIGHT) + 20).map(row));
 }
 
 // Scrolling up pauses following until the user returns to the end.
-function scrolled({ target }) {
-  run.isFollowing = target.scrollTop + target.clientHeight >= target.scrollHeight - HEIGHT;
+function onScroll({ target }) {
+  run.isFollowing = target.scrollTop + target.clientHeight >= target.scrollHeight - LINE_HEIGHT;
   paint();
 }
 
@@ -200,16 +200,16 @@ function key(event) {
   if (!step || !run.shown.length) return;
   event.preventDefault();
   const { currentTarget: view } = event;
-  const at = run.picked ? run.shown.indexOf(run.picked) + step : Math.floor(view.scrollTop / HEIGHT) + 1;
+  const at = run.picked ? run.shown.indexOf(run.picked) + step : Math.floor(view.scrollTop / LINE_HEIGHT) + 1;
   const next = Math.min(Math.max(at, 0), run.shown.length - 1);
   pick(run.shown[next]);
-  const top = next * HEIGHT;
+  const top = next * LINE_HEIGHT;
   if (top < view.scrollTop) view.scrollTop = top;
-  if (top + HEIGHT > view.scrollTop + view.clientHeight) view.scrollTop = top + HEIGHT - view.clientHeight;
+  if (top + LINE_HEIGHT > view.scrollTop + view.clientHeight) view.scrollTop = top + LINE_HEIGHT - view.clientHeight;
 }
 
 // The full line, with JSON pretty-printed.
-function whole([at, name, , , text]) {
+function formatFullLine([at, name, , , text]) {
   let shown = text;
   try {
     shown = JSON.stringify(JSON.parse(text), null, 2);
@@ -228,9 +228,9 @@ function save() {
   URL.revokeObjectURL(file.href);
 }
 
-function choice(later) {
+function servicePicker(redraw) {
   const all = [...board.service].sort(([, a], [, b]) => byName(a.name, b.name));
-  const { items, find, more } = part('services', all, later, ([, one]) => one.name);
+  const { items, find, more } = part('services', all, redraw, ([, one]) => one.name);
   return {
     title: 'Logs',
     content: [
@@ -241,11 +241,11 @@ function choice(later) {
   };
 }
 
-export function logs(address, later) {
-  if (!address) return choice(later);
+export function logs(address, redraw) {
+  if (!address) return servicePicker(redraw);
   if (run?.address !== address) {
     run?.end();
-    run = new Run(address, later);
+    run = new LogStream(address, redraw);
   }
   run.find();
   const names = address.split('/')[0].split(',').map((id) => (board.service.get(id) || board.task.get(id))?.name || id);
@@ -255,8 +255,8 @@ export function logs(address, later) {
     event.preventDefault();
     if (!filter) return;
     run.end();
-    run = new Run(address, later, true);
-    later();
+    run = new LogStream(address, redraw, true);
+    redraw();
   };
   return {
     title: `Logs of ${title}`,
@@ -266,10 +266,10 @@ export function logs(address, later) {
         h('label', { for: 'search' }, 'Search'),
         h('input', { id: 'search', type: 'search', placeholder: 'text or /expression/', value: search, oninput: ({ target }) => {
           search = target.value;
-          filter = parsed(search);
+          filter = parseSearch(search);
           // A search has discarded the other lines.
           if (run?.isSearch) logs.leave();
-          later();
+          redraw();
         } }),
         h('button', { disabled: !filter || run.isSearch }, 'Search all logs'),
         h('label', { for: 'amount' }, 'Range'),
@@ -277,18 +277,18 @@ export function logs(address, later) {
           amount = target.value;
           localStorage.setItem('amount', amount);
           logs.leave();
-          later();
-        } }, Object.entries(AMOUNTS).map(([value, words]) => h('option', { value, selected: value === amount }, words))),
+          redraw();
+        } }, Object.entries(RANGES).map(([value, words]) => h('option', { value, selected: value === amount }, words))),
         h('button', { type: 'button', 'aria-pressed': String(run.isFollowing), onclick: () => {
           run.isFollowing = !run.isFollowing;
-          later();
+          redraw();
         } }, 'Follow'),
         h('button', { type: 'button', onclick: save }, 'Save'),
         h('span', { class: 'soft' }, filter && `${found} of `, `${all} lines`, run.dropped > 0 && [`; ${dropped} earlier lines are not shown: `,
           h('a', { href: `/logs?${run.ids}&tail=-1&file=1`, download: 'output.txt' }, 'Download everything')])),
       VIEW,
       // Screen readers announce the line selected with the arrow keys.
-      h('div', { class: 'whole', role: 'status' }, run.picked && whole(run.picked)),
+      h('div', { class: 'whole', role: 'status' }, run.picked && formatFullLine(run.picked)),
     ],
     after: paint,
   };

@@ -8,8 +8,8 @@ import { ago, byName, bytes, count, cpus, link, mood, table } from './words.js';
 // The maximum number of tasks that the map shows one by one.
 const CELLS_MAX = 4000;
 // Display statuses, worst first, with their labels for tasks.
-const MOODS = { bad: 'failing', waiting: 'waiting', busy: 'changing', good: 'running', ended: 'stopped' };
-const RANKS = Object.keys(MOODS);
+const STATUS_LABELS = { bad: 'failing', waiting: 'waiting', busy: 'changing', good: 'running', ended: 'stopped' };
+const RANKS = Object.keys(STATUS_LABELS);
 const cards = new Map();
 // Nodes with failing tasks.
 const failing = new Set();
@@ -40,10 +40,10 @@ function problems() {
   ];
 }
 
-function services(later) {
+function services(redraw) {
   const all = [...board.service];
   if (!all.length) return h('p', {}, 'There are no services yet. ', h('code', {}, 'rswarm service create --name web -p 8080:80 nginx'));
-  const { items, find, more } = part('services', all, later, ([, one]) => `${one.name} ${one.image} ${one.stack} ${one.hostnames}`,
+  const { items, find, more } = part('services', all, redraw, ([, one]) => `${one.name} ${one.image} ${one.stack} ${one.hostnames}`,
     ([, a], [, b]) => rank(a) - rank(b) || byName(a.name, b.name));
   return [find, table(['Service', 'Tasks', 'Image', 'Ports', 'Hostnames', 'Update', 'Logs'], items.map(([id, one]) => h('tr', { key: id },
     h('td', {}, mood(one.mood, link(`service/${id}`, one.name))),
@@ -60,7 +60,7 @@ function card(id) {
   const node = board.node.get(id);
   const tasks = [...board.on.get(id) || []].map((task) => [task, board.task.get(task)]).filter(([, task]) => !task.is_past);
   const sums = RANKS.map((mood) => [mood, tasks.filter(([, task]) => task.mood === mood).length]).filter(([, sum]) => sum);
-  const words = sums.map(([mood, sum]) => `${sum} ${MOODS[mood]}`).join(', ');
+  const words = sums.map(([mood, sum]) => `${sum} ${STATUS_LABELS[mood]}`).join(', ');
   tasks.sort(([, a], [, b]) => rank(a) - rank(b) || byName(a.name, b.name));
   return h('li', { key: id },
     node ? mood(node.mood, link(`node/${id}`, node.name)) : mood('waiting', 'Unscheduled'),
@@ -73,7 +73,7 @@ function card(id) {
       h('i', { class: mood, title: `${name}: ${words || state}`, 'data-task': task }))));
 }
 
-function map(later) {
+function map(redraw) {
   for (const id of board.touched) {
     cards.delete(id);
     const fails = [...board.on.get(id) || []].some((task) => board.task.get(task).mood === 'bad');
@@ -89,7 +89,7 @@ function map(later) {
     const [one, other] = [board.node.get(a), board.node.get(b)];
     return rank(one) - rank(other) || failing.has(b) - failing.has(a) || byName(one.name, other.name);
   };
-  const { items, find, more } = part('nodes', ids, later, (id) => board.node.get(id)?.name || '', order);
+  const { items, find, more } = part('nodes', ids, redraw, (id) => board.node.get(id)?.name || '', order);
   const share = Math.ceil(CELLS_MAX / Math.max(1, items.length));
   if (share !== cells) cards.clear();
   cells = share;
@@ -103,23 +103,23 @@ function open({ target }) {
 }
 
 // The map is drawn one frame after the rest of the screen, because each takes long.
-let isOpen = false;
+let hasDrawn = false;
 
-export function now(_, later) {
-  const isComplete = isOpen;
-  isOpen = true;
-  if (!isComplete) later();
+export function now(_, redraw) {
+  const isComplete = hasDrawn;
+  hasDrawn = true;
+  if (!isComplete) redraw();
   return {
     title: board.cluster.problems ? count(board.cluster.problems, 'problem') : 'No problems',
     content: [
       problems(),
-      h('h2', {}, 'Services'), services(later),
-      h('h2', {}, 'Nodes and their tasks'), isComplete && map(later),
+      h('h2', {}, 'Services'), services(redraw),
+      h('h2', {}, 'Nodes and their tasks'), isComplete && map(redraw),
       h('h2', {}, 'Recent events'), eventRows([...board.event.values()].slice(-10).toReversed()),
     ],
   };
 }
 
 now.leave = () => {
-  isOpen = false;
+  hasDrawn = false;
 };

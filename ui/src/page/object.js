@@ -6,61 +6,61 @@ import { first, part } from './part.js';
 import { ago, byName, bytes, count, cpus, exact, link, mood, send, table } from './words.js';
 
 // The explanation of the object that is shown, as `rswarm why` gives it.
-let reason = { id: null, told: null };
+let reason = { id: null, explanation: null };
 // The refresh interval for the explanation.
-const REASON_MS = 3000;
+const REFRESH_MS = 3000;
 // The facts of an explanation that the page does not show elsewhere.
 const ADVICE = ['Trouble', 'Problem', 'What to do', 'Replaced'];
 // The maximum number of slots that an update shows one by one.
 const SLOTS_MAX = 1000;
 
-async function explain(kind, id, later) {
-  if (reason.id !== id) reason = { id, told: null, at: 0 };
-  const mine = reason;
-  if (mine.isAsked || Date.now() - mine.at < REASON_MS) return;
-  mine.isAsked = true;
+async function explain(kind, id, redraw) {
+  if (reason.id !== id) reason = { id, explanation: null, at: 0 };
+  const entry = reason;
+  if (entry.isLoading || Date.now() - entry.at < REFRESH_MS) return;
+  entry.isLoading = true;
   try {
-    const answer = await fetch(`/why?type=${kind}&of=${id}`);
-    mine.told = answer.ok ? await answer.json() : { failed: await answer.text() };
+    const response = await fetch(`/why?type=${kind}&of=${id}`);
+    entry.explanation = response.ok ? await response.json() : { failed: await response.text() };
   } catch {
-    mine.told = { failed: 'connection lost' };
+    entry.explanation = { failed: 'connection lost' };
   }
-  Object.assign(mine, { isAsked: false, at: Date.now() });
-  if (mine === reason) later();
+  Object.assign(entry, { isLoading: false, at: Date.now() });
+  if (entry === reason) redraw();
 }
 
-function why({ id, told }, wanted) {
-  if (id !== wanted || !told) return h('p', { class: 'soft' }, 'Loading…');
-  if (told.failed) return h('p', { class: 'soft' }, `Cannot load the explanation: ${told.failed}`);
-  const waits = told.Waits.map(({ Who, What, Since }) => h('li', {}, `${Who} waits for ${What}`, Since && [' (for ', ago(Date.parse(Since)), ')']));
-  const refusals = told.Refusals.map(({ Reason }) => h('li', {}, Reason));
-  const facts = Object.entries(told.Facts).filter(([name]) => ADVICE.includes(name));
+function why({ id, explanation }, wanted) {
+  if (id !== wanted || !explanation) return h('p', { class: 'soft' }, 'Loading…');
+  if (explanation.failed) return h('p', { class: 'soft' }, `Cannot load the explanation: ${explanation.failed}`);
+  const waits = explanation.Waits.map(({ Who, What, Since }) => h('li', {}, `${Who} waits for ${What}`, Since && [' (for ', ago(Date.parse(Since)), ')']));
+  const refusals = explanation.Refusals.map(({ Reason }) => h('li', {}, Reason));
+  const facts = Object.entries(explanation.Facts).filter(([name]) => ADVICE.includes(name));
   return [
-    h('p', {}, `${told.Name} ${told.Summary}.`),
+    h('p', {}, `${explanation.Name} ${explanation.Summary}.`),
     facts.map(([name, text]) => h('p', {}, h('strong', {}, `${name}: `), text)),
     waits.length > 0 && h('ul', {}, waits),
-    refusals.length > 0 && [h('p', {}, told.Type === 'node' ? 'It accepts no new tasks:' : 'No node can run it:'), h('ul', {}, refusals)],
-    told.Nearest && h('p', {}, `Nearest: ${told.Nearest}.`),
-    told.History.length > 0 && h('details', {}, h('summary', {}, 'History'), table(['Time', 'Object', 'Event', 'By', 'Why'],
-      told.History.toReversed().map((past) => h('tr', {},
+    refusals.length > 0 && [h('p', {}, explanation.Type === 'node' ? 'It accepts no new tasks:' : 'No node can run it:'), h('ul', {}, refusals)],
+    explanation.Nearest && h('p', {}, `Nearest: ${explanation.Nearest}.`),
+    explanation.History.length > 0 && h('details', {}, h('summary', {}, 'History'), table(['Time', 'Object', 'Event', 'By', 'Why'],
+      explanation.History.toReversed().map((past) => h('tr', {},
         h('td', {}, exact(Date.parse(past.At))), h('td', {}, past.Who), h('td', {}, past.What), h('td', {}, past.By),
         h('td', { class: 'wide' }, past.Why))))),
   ];
 }
 
 // Failing and waiting tasks come first.
-const isWrong = (task) => !task.is_past && (task.mood === 'bad' || task.mood === 'waiting');
+const needsAttention = (task) => !task.is_past && (task.mood === 'bad' || task.mood === 'waiting');
 
-function tasks(ids, later) {
+function tasks(ids, redraw) {
   const all = [...ids || []].map((id) => [id, board.task.get(id)]);
   if (!all.length) return h('p', {}, 'There are no tasks.');
-  const order = ([, a], [, b]) => isWrong(b) - isWrong(a) || byName(a.name, b.name) || b.since_ms - a.since_ms;
-  const place = ({ node }) => node && (board.node.get(node)?.name || node);
-  const { items, find, more } = part('tasks', all, later, ([, one]) => `${one.name} ${one.state} ${one.words} ${place(one)}`, order);
+  const order = ([, a], [, b]) => needsAttention(b) - needsAttention(a) || byName(a.name, b.name) || b.since_ms - a.since_ms;
+  const nodeName = ({ node }) => node && (board.node.get(node)?.name || node);
+  const { items, find, more } = part('tasks', all, redraw, ([, one]) => `${one.name} ${one.state} ${one.words} ${nodeName(one)}`, order);
   return [find, table(['Task', 'State', 'Node', 'Since', 'Failures', 'Reason', 'Logs'], items.map(([id, task]) => h('tr', { key: id },
     h('td', {}, link(`service/${task.service}`, task.name)),
     h('td', {}, mood(task.mood, task.state, task.is_past && ', replaced', task.is_outdated && ', outdated')),
-    h('td', {}, task.node && link(`node/${task.node}`, place(task))),
+    h('td', {}, task.node && link(`node/${task.node}`, nodeName(task))),
     h('td', {}, ago(task.since_ms)),
     h('td', {}, task.failures || ''),
     h('td', { class: 'wide' }, task.words),
@@ -86,31 +86,31 @@ function update({ update: one }, ids) {
 // The result of the last button press, and its service.
 let pressed = {};
 
-function buttons(id, { update: one, revision }, later) {
+function buttons(id, { update: one, revision }, redraw) {
   const press = (button) => async () => {
-    pressed = { id, words: 'Working…', isOpen: true };
-    later();
+    pressed = { id, words: 'Working…', isPending: true };
+    redraw();
     try {
       await send('/update', { service: id, revision, button });
       pressed = { id, words: 'Done.' };
     } catch (error) {
       pressed = { id, words: error.message };
     }
-    later();
+    redraw();
   };
-  const button = (name, words) => h('button', { type: 'button', disabled: pressed.isOpen, onclick: press(name) }, words);
+  const button = (name, words) => h('button', { type: 'button', disabled: pressed.isPending, onclick: press(name) }, words);
   return h('p', { class: 'buttons' },
     one?.is_open && (one.is_paused ? button('resume', 'Resume update') : button('pause', 'Pause update')),
     revision > 1 && button('rollback', 'Roll back'),
     h('span', { role: 'status' }, pressed.id === id && pressed.words));
 }
 
-const gone = (kind) => ({ title: `No ${kind}`, content: [h('h1', {}, `This ${kind} no longer exists`), h('p', {}, link('', 'Back'))] });
+const notFound = (kind) => ({ title: `No ${kind}`, content: [h('h1', {}, `This ${kind} no longer exists`), h('p', {}, link('', 'Back'))] });
 
-export function service(id, later) {
+export function service(id, redraw) {
   const one = board.service.get(id);
-  if (!one) return gone('service');
-  explain('service', id, later);
+  if (!one) return notFound('service');
+  explain('service', id, redraw);
   const runs = one.total ? `${one.completed} of ${one.total} completed` : `${one.running} of ${count(one.desired, 'task')} running`;
   return {
     title: one.name,
@@ -120,17 +120,17 @@ export function service(id, later) {
       h('p', {}, link(`logs/${id}`, 'Logs of all tasks')),
       why(reason, id),
       update(one, board.of.get(id)),
-      buttons(id, one, later),
-      board.of.get(id)?.size > 0 && charts(id, [...board.of.get(id)], later),
-      h('h2', {}, 'Tasks'), tasks(board.of.get(id), later),
+      buttons(id, one, redraw),
+      board.of.get(id)?.size > 0 && charts(id, [...board.of.get(id)], redraw),
+      h('h2', {}, 'Tasks'), tasks(board.of.get(id), redraw),
     ],
   };
 }
 
-export function node(id, later) {
+export function node(id, redraw) {
   const one = board.node.get(id);
-  if (!one) return gone('node');
-  explain('node', id, later);
+  if (!one) return notFound('node');
+  explain('node', id, redraw);
   return {
     title: one.name,
     content: [
@@ -138,8 +138,8 @@ export function node(id, later) {
       h('p', {}, `${one.is_leader ? 'leader' : one.role} · ${one.status} for `, ago(one.since_ms), ` · ${one.availability}`, one.words && ` · ${one.words}`),
       h('p', {}, `${cpus(one.reserved_nano_cpus)} of ${count(cpus(one.nano_cpus), 'CPU')} and ${bytes(one.reserved_memory_bytes)} of ${bytes(one.memory_bytes)} are reserved.`),
       why(reason, id),
-      charts(id, [], later),
-      h('h2', {}, 'Tasks'), tasks(board.on.get(id), later),
+      charts(id, [], redraw),
+      h('h2', {}, 'Tasks'), tasks(board.on.get(id), redraw),
     ],
   };
 }

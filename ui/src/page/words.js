@@ -4,7 +4,7 @@ import { h } from './draw.js';
 const UNITS = [['day', 86400], ['hour', 3600], ['minute', 60], ['second', 1]];
 
 // A rough duration: `3 minutes`.
-export function lasting(ms) {
+export function formatDuration(ms) {
   const seconds = Math.max(0, Math.round(ms / 1000));
   const [unit, size] = UNITS.find(([, size]) => seconds >= size) || ['second', 1];
   const count = Math.floor(seconds / size);
@@ -30,7 +30,7 @@ export const clock = (ms) => CLOCK.format(ms);
 export const exact = (ms) => EXACT.format(ms);
 
 // A relative time, with the exact time as a tooltip.
-export const ago = (ms) => ms ? h('time', { datetime: new Date(ms).toISOString(), title: exact(ms) }, lasting(now() - ms)) : '';
+export const ago = (ms) => ms ? h('time', { datetime: new Date(ms).toISOString(), title: exact(ms) }, formatDuration(now() - ms)) : '';
 
 export function bytes(count) {
   const unit = Math.min(4, Math.floor(Math.log2(Math.max(1, count)) / 10));
@@ -46,12 +46,12 @@ export const count = (number, one, more = `${one}s`) => `${number} ${number === 
 
 // Sends a change. Returns the response, or throws the server's error message.
 export async function send(path, content) {
-  const answer = await fetch(path, { method: 'POST', body: JSON.stringify(content) });
-  if (!answer.ok) throw new Error(await answer.text());
-  return answer.status === 204 ? null : answer.json();
+  const response = await fetch(path, { method: 'POST', body: JSON.stringify(content) });
+  if (!response.ok) throw new Error(await response.text());
+  return response.status === 204 ? null : response.json();
 }
 
-// Names in the order that people expect: `web.2` before `web.10`.
+// Compares names in natural sort order: `web.2` before `web.10`.
 export const byName = new Intl.Collator(undefined, { numeric: true }).compare;
 
 export const link = (to, ...words) => h('a', { href: `#/${to}` }, ...words);

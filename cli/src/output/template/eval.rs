@@ -26,7 +26,7 @@ enum ControlFlow {
 }
 
 impl Evaluator<'_> {
-    pub fn main(&mut self, dot: &Value) -> Result<(), ExecError> {
+    pub fn eval_main(&mut self, dot: &Value) -> Result<(), ExecError> {
         self.variables.push((String::new(), dot.clone()));
         let tree = self.tree;
         self.eval_block(&tree.main, dot).map(|_| ())

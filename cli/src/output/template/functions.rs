@@ -68,7 +68,7 @@ pub(super) const FUNCTION_NAMES: [&str; 25] = [
     "pad", "print", "printf", "println", "slice", "split", "title", "truncate", "upper", "urlquery",
 ];
 
-/// The width or length of a text, with an upper limit.
+/// Converts an argument to a width or length, enforcing an upper limit.
 fn count(value: &Value) -> std::result::Result<usize, String> {
     match value {
         Value::Int(count) => usize::try_from(*count).ok().filter(|count| *count <= 4096),

@@ -106,7 +106,7 @@ impl Template {
             variables,
             call_depth: 0,
         };
-        run.main(value)?;
+        run.eval_main(value)?;
         Ok(run.out)
     }
 }

@@ -4,12 +4,12 @@ use super::{Cursor, Draft};
 use rswarm_control::model::{API_LABEL, ApiSocket, Mount, Propagation};
 
 /// The default path of the socket.
-const SOCKET: &str = "/var/run/docker.sock";
+const DOCKER_SOCKET_PATH: &str = "/var/run/docker.sock";
 
 /// `use_api_socket: true`
 pub(super) fn mount(from: &Cursor<'_>, into: &mut Draft) {
     if from.boolean() {
-        let (source, target) = (SOCKET.to_owned(), SOCKET.to_owned());
+        let (source, target) = (DOCKER_SOCKET_PATH.to_owned(), DOCKER_SOCKET_PATH.to_owned());
         let propagation = Propagation::default();
         into.container.mounts.push(Mount::Bind {
             source,

@@ -76,13 +76,14 @@ pub(super) fn parse_content(from: &Cursor<'_>, kind: ContentKind, name: &str) ->
         ));
     }
     let Source { labels, template, bytes, .. } = source;
-    let draft = ContentDraft { kind, name: name.to_owned(), labels, template, bytes: opaque(&bytes?) };
+    let draft =
+        ContentDraft { kind, name: name.to_owned(), labels, template, bytes: redacted_bytes(&bytes?) };
     check(&draft).map_err(|why| from.reject(why)).ok()?;
     from.record_declared(format!("{kind} {name}"));
     Some(draft)
 }
 
-pub(super) fn opaque(bytes: &[u8]) -> RedactedBytes {
+pub(super) fn redacted_bytes(bytes: &[u8]) -> RedactedBytes {
     RedactedBytes(bytes.into())
 }
 

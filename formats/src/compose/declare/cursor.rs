@@ -34,12 +34,12 @@ pub(super) struct ParseContext<'a> {
 
 /// The state of a file that the project names.
 pub(super) enum FileLookup<'a> {
-    /// Its bytes.
+    /// The file's contents.
     Bytes(&'a [u8]),
     /// The file cannot be read, for this reason.
     Missing(&'a str),
     /// Not loaded yet: the caller must supply it and read the project again.
-    Wanted,
+    NotLoaded,
 }
 
 impl<'a> ParseContext<'a> {
@@ -99,7 +99,7 @@ impl<'a> ParseContext<'a> {
             return FileLookup::Missing(why);
         }
         self.needed_files.borrow_mut().insert(path.to_owned());
-        FileLookup::Wanted
+        FileLookup::NotLoaded
     }
 
     /// The number of errors so far.
@@ -255,7 +255,7 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    /// A boolean.
+    /// Parses a boolean.
     pub(super) fn boolean(&self) -> bool {
         let flag = self.parse_with(|text| match text.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" => Ok(true),
@@ -265,7 +265,7 @@ impl<'a> Cursor<'a> {
         flag.unwrap_or_default()
     }
 
-    /// An integer that fits in `T`.
+    /// Parses an integer that fits in `T`.
     pub(super) fn number<T: FromStr>(&self) -> Option<T> {
         self.parse_with(|text| {
             let number = text.replace('_', "").parse::<T>();
@@ -275,7 +275,7 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    /// A duration such as `1m30s`.
+    /// Parses a duration such as `1m30s`.
     pub(super) fn duration(&self) -> Option<Duration> {
         self.parse_with(short::parse_duration)
     }
@@ -325,7 +325,7 @@ impl<'a> Cursor<'a> {
     pub(super) fn read_file(&self, path: &str) -> Option<&'a [u8]> {
         match self.scope.find(path) {
             FileLookup::Bytes(bytes) => Some(bytes),
-            FileLookup::Wanted => None,
+            FileLookup::NotLoaded => None,
             FileLookup::Missing(why) => {
                 self.reject(format!("cannot read {}: {why}", sanitize_for_display(path)));
                 None

@@ -132,7 +132,7 @@ fn parse_platform(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-/// Limits by name: a number, or `soft` and `hard`.
+/// Parses ulimits by name. Each is a number, or a mapping with `soft` and `hard`.
 fn parse_ulimits(from: &Cursor<'_>, into: &mut Draft) {
     for (name, value) in from.entries() {
         let limit = |key: &str| value.get(key).map(|limit| parse_string(&limit)).unwrap_or_default();
@@ -207,7 +207,7 @@ pub(super) const GPU_KEYS: &[Key<GpuRequest>] = &[
     ("options", Rejected, "device options are not supported; remove this key"),
 ];
 
-/// `all`, or requests.
+/// Parses `gpus`: either `all` or a list of device requests.
 pub(super) fn parse_gpus(from: &Cursor<'_>, into: &mut Draft) {
     if from.node.text() == Some("all") {
         into.container.options.devices.push(Device::from_cdi_name(format!("{NVIDIA_CDI_KIND}=all")));

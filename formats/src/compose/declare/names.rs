@@ -5,7 +5,7 @@ pub(super) use rswarm_control::spelling::sanitize_for_display;
 /// The longest DNS label, in bytes.
 const LABEL_MAX: usize = 63;
 /// The longest name of a secret or a config, in characters.
-pub(super) const CONTENT_MAX: usize = 64;
+pub(super) const CONTENT_NAME_MAX: usize = 64;
 
 /// The cluster-wide name of a stack's service, from its Compose key.
 pub fn service_name(stack: &str, key: &str) -> String {
@@ -40,11 +40,11 @@ pub(super) fn check_label(kind: &str, name: &str) -> Result<(), String> {
 }
 
 pub(super) fn check_content(kind: &str, name: &str) -> Result<(), String> {
-    if name.len() <= CONTENT_MAX && is_plain(name, "-_.") {
+    if name.len() <= CONTENT_NAME_MAX && is_plain(name, "-_.") {
         return Ok(());
     }
     Err(format!(
-        "invalid {kind} name `{}`: names in the cluster must be 1 to {CONTENT_MAX} letters, digits, `-`, \
+        "invalid {kind} name `{}`: names in the cluster must be 1 to {CONTENT_NAME_MAX} letters, digits, `-`, \
         `_` or `.`, and start and end with a letter or digit; choose another with `name:`",
         sanitize_for_display(name)
     ))

@@ -30,7 +30,7 @@ pub(super) struct Object<T> {
 pub(super) struct Objects {
     pub(super) networks: BTreeMap<String, Object<NetworkSpec>>,
     pub(super) volumes: BTreeMap<String, Object<(VolumeSpec, VolumeScope)>>,
-    /// The value is `None` if the secret or config is external or was rejected.
+    /// The secrets. An object's value is `None` if it is external or was rejected.
     pub(super) secrets: BTreeMap<String, Object<Option<ContentDraft>>>,
     pub(super) configs: BTreeMap<String, Object<Option<ContentDraft>>>,
     pub(super) services: BTreeSet<String>,

@@ -15,7 +15,7 @@ pub(super) struct PathMount {
     pub(super) is_writable: bool,
     pub(super) must_exist: bool,
     /// Whether the service is global, or has several replicas.
-    pub(super) is_spread: bool,
+    pub(super) has_multiple_tasks: bool,
     pub(super) has_constraints: bool,
     /// See [`MountedPath::shadowed_paths`].
     pub(super) shadowed_paths: BTreeMap<String, bool>,
@@ -44,7 +44,7 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// `prefix` is the name prefix of the stack's objects.
+    /// Chooses the storage for each path. `prefix` is the name prefix of the stack's objects.
     pub(super) fn new(uses: &MountsByPath, files: &Files, prefix: &str) -> Self {
         let (mut layout, existing) =
             (Self { prefix: prefix.to_owned(), ..Self::default() }, &files.existing.volumes);
@@ -168,13 +168,17 @@ fn choose_storage(
         (None, None) => Storage::Rejected(files.missing.get(source).cloned().unwrap_or_default()),
         (local @ Some(LocalPath::File { .. }), bytes) => {
             // Earlier versions made every file a read-only config, which any service could share on any node.
-            let is_as_before = !existing.takes_uploads || content == Some(&false);
-            let kind =
-                if is_private(local) && !is_as_before { ContentKind::Secret } else { ContentKind::Config };
+            let uses_legacy_config = !existing.supports_uploads || content == Some(&false);
+            let kind = if is_private(local) && !uses_legacy_config {
+                ContentKind::Secret
+            } else {
+                ContentKind::Config
+            };
             let fits = bytes.is_some_and(|bytes| (1..=kind.max_bytes()).contains(&bytes.len()));
-            let needs_any_node = uses.iter().any(|it| it.is_spread || it.has_constraints && uses.len() > 1);
+            let needs_any_node =
+                uses.iter().any(|it| it.has_multiple_tasks || it.has_constraints && uses.len() > 1);
             match is_written {
-                true if fits && former(true).is_none() && (is_as_before || needs_any_node) => {
+                true if fits && former(true).is_none() && (uses_legacy_config || needs_any_node) => {
                     Storage::Content
                 }
                 true => volume(true),

@@ -29,7 +29,7 @@ pub(super) fn add_relative_mounts(service: &Cursor<'_>, into: &mut Draft) {
     let relative = std::mem::take(&mut into.relative_mounts);
     let items =
         service.get("volumes").filter(|_| !relative.is_empty()).map(|it| it.items()).unwrap_or_default();
-    let is_spread = matches!(into.mode, ServiceKind::Global | ServiceKind::GlobalJob)
+    let has_multiple_tasks = matches!(into.mode, ServiceKind::Global | ServiceKind::GlobalJob)
         || into.replicas.or(into.scale) > Some(1);
     let has_constraints = !into.placement.constraints.is_empty();
     let targets =
@@ -37,7 +37,7 @@ pub(super) fn add_relative_mounts(service: &Cursor<'_>, into: &mut Draft) {
     let targets: Vec<PathBuf> = targets.map(PathBuf::from).collect();
     for (mount, from) in relative.iter().filter_map(|mount| Some((mount, items.get(mount.index)?))) {
         let (path, found) = (components(&mount.source), from.scope.find(&mount.source));
-        if matches!(found, FileLookup::Wanted) {
+        if matches!(found, FileLookup::NotLoaded) {
             continue;
         }
         let is_file = |target: &Path| {
@@ -55,7 +55,7 @@ pub(super) fn add_relative_mounts(service: &Cursor<'_>, into: &mut Draft) {
             source,
             is_writable: writes,
             must_exist: mount.must_exist,
-            is_spread,
+            has_multiple_tasks,
             has_constraints,
             shadowed_paths: covered,
         };
@@ -73,7 +73,7 @@ pub(super) fn add_relative_mounts(service: &Cursor<'_>, into: &mut Draft) {
                 sanitize_for_display(&mount.source)
             )),
             _ => {
-                report_volume(from, mount, storage, is_spread);
+                report_volume(from, mount, storage, has_multiple_tasks);
                 into.container.mounts.extend(volume_mount(&path, storage, mount.clone()));
             }
         }
@@ -102,7 +102,7 @@ pub(super) fn add_relative_mounts(service: &Cursor<'_>, into: &mut Draft) {
 }
 
 /// Reports the volume to the user if it is new, or if it backs a read-only mount.
-fn report_volume(from: &Cursor<'_>, mount: &RelativeMount, storage: &Storage, is_spread: bool) {
+fn report_volume(from: &Cursor<'_>, mount: &RelativeMount, storage: &Storage, has_multiple_tasks: bool) {
     let (Storage::Volume { name, .. }, source) = (storage, sanitize_for_display(&mount.source)) else {
         return;
     };
@@ -110,7 +110,7 @@ fn report_volume(from: &Cursor<'_>, mount: &RelativeMount, storage: &Storage, is
     if existing.written_volumes.contains(name) {
         from.warn(format!("`{source}` stays in volume {name}, because containers have written to it"));
     } else if !mount.read_only && !existing.volumes.contains_key(name) {
-        let effect = if is_spread {
+        let effect = if has_multiple_tasks {
             "which exists on each node of the service"
         } else {
             "which keeps the service on one node"
@@ -154,7 +154,7 @@ fn mount_as_config(from: &Cursor<'_>, mount: &RelativeMount, bytes: &[u8], into:
         name: name.clone(),
         labels: labels(from),
         template: false,
-        bytes: contents::opaque(bytes),
+        bytes: contents::redacted_bytes(bytes),
     };
     if let Err(why) = contents::check(&draft) {
         return from.reject(why);

@@ -1,6 +1,6 @@
 //! Maps a project's relative paths to object names. The names identify stored data, so the mapping must never change.
 
-use super::names::CONTENT_MAX;
+use super::names::CONTENT_NAME_MAX;
 
 /// The longest part of a volume's name that comes from the path, in bytes.
 const PATH_BYTES_MAX: usize = 48;
@@ -24,7 +24,7 @@ pub(super) fn directory_from_name(prefix: &str, name: &str) -> Option<Components
 pub(super) fn content_name(prefix: &str, path: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
     let path: String = path.chars().map(plain).collect();
-    let available = CONTENT_MAX.saturating_sub(prefix.len());
+    let available = CONTENT_NAME_MAX.saturating_sub(prefix.len());
     let end = path.get(path.len().saturating_sub(available)..).unwrap_or_default();
     format!("{prefix}{}", end.trim_matches(|c: char| !c.is_ascii_alphanumeric()))
 }

@@ -197,7 +197,7 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
 }
 
 impl Draft {
-    /// The service, once all services of the file are read.
+    /// Builds the final service, once all services in the file have been read.
     pub(super) fn finish(mut self, from: &Cursor<'_>, key: &str) -> ServiceDraft {
         let name = from.scope.service_name(key);
         if let Err(why) = check_label("service", &name) {

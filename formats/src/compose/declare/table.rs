@@ -34,7 +34,7 @@ impl<T> KeyHandling<T> {
 /// A no-op handler for keys that are read before the main parsing pass.
 pub(super) fn handled_elsewhere<T>(_: &Cursor<'_>, _: &mut T) {}
 
-/// For keys that are accepted but need no action.
+/// A no-op handler for keys that are accepted but need no action.
 pub(super) fn no_op<T>(_: &Cursor<'_>, _: &mut T) {}
 
 /// Reads a mapping using its key tables. Extension keys (`x-`) are skipped.

@@ -7,7 +7,7 @@ use super::interpolate::{UsedVariables, VariableLookup, expand};
 use super::text;
 use std::collections::BTreeMap;
 
-/// The variables of a file.
+/// Parses the variables in an env file.
 pub fn parse_dotenv(text: &[u8]) -> Result<BTreeMap<String, String>, String> {
     parse_with_variables(text, &BTreeMap::new())
 }

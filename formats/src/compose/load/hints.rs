@@ -28,7 +28,7 @@ fn indentation_hint(line: &str) -> Option<&'static str> {
     let indentation = &line[..line.len() - line.trim_start().len()];
     if indentation.contains('\t') {
         Some("the line is indented with a tab; YAML allows only spaces")
-    } else if has_odd_space(indentation) {
+    } else if has_non_yaml_whitespace(indentation) {
         Some("the line is indented with a character that only looks like a space; replace it with spaces")
     } else {
         None
@@ -46,7 +46,7 @@ pub fn missing_space_hint(line: &str) -> Option<String> {
 }
 
 /// Whether the text contains whitespace that YAML does not treat as a separator, such as a no-break space.
-pub fn has_odd_space(text: &str) -> bool {
+pub fn has_non_yaml_whitespace(text: &str) -> bool {
     text.chars().any(|c| c.is_whitespace() && !c.is_ascii())
 }
 

@@ -11,7 +11,7 @@ use std::collections::btree_map::Entry;
 pub struct MergeConflict {
     /// The location of the later value.
     pub location: Location,
-    /// Its keys.
+    /// The field path of the conflicting values.
     pub path: Vec<String>,
     /// The cause and the fix.
     pub text: String,
@@ -53,7 +53,9 @@ pub fn merge(base: Node, over: Node, path: &[&str], marks: &MergeTags) -> Result
         (Value::Text { .. }, over @ Value::Text { .. }) => {
             return Ok(Node { location: over_at, value: over });
         }
-        (_, over) if matches!(rule, MergeRule::Either) => return Ok(Node { location: over_at, value: over }),
+        (_, over) if matches!(rule, MergeRule::MergeMapsOrReplace) => {
+            return Ok(Node { location: over_at, value: over });
+        }
         (base, over) => {
             let text = format!(
                 "cannot merge {} with {} in {at}; use the same form for both, or put `!override` before this one",

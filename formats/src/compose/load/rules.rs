@@ -9,7 +9,7 @@ pub enum MergeRule {
     /// The later value replaces the earlier one.
     Replaced,
     /// The later value replaces the earlier value, unless both are mappings.
-    Either,
+    MergeMapsOrReplace,
     /// A list in which a later item replaces an earlier item with the same identity. A scalar counts as one item.
     Distinct(fn(&Node) -> Option<String>),
     /// Mappings, or lists of `KEY=VALUE`.
@@ -17,7 +17,7 @@ pub enum MergeRule {
     /// A mapping, or a list of names in which each name gets these default values.
     Names(&'static [(&'static str, &'static str)]),
     /// A mapping, or a scalar that is shorthand for a mapping with only this key.
-    Long(&'static str),
+    Shorthand(&'static str),
     /// Mappings that are merged only if this key has the same value.
     SameKind(&'static str),
 }
@@ -36,7 +36,7 @@ fn rule_for_path(path: &[&str]) -> MergeRule {
         ["services", _, rest @ ..] => rule_for_service_key(rest),
         ["networks" | "volumes" | "secrets" | "configs", _, "labels"] => MergeRule::Pairs,
         ["networks", _, "ipam", "config"] => MergeRule::Distinct(subnet_identity),
-        [extension, ..] if extension.starts_with("x-") => MergeRule::Either,
+        [extension, ..] if extension.starts_with("x-") => MergeRule::MergeMapsOrReplace,
         _ => MergeRule::Plain,
     }
 }
@@ -63,10 +63,10 @@ fn rule_for_service_key(path: &[&str]) -> MergeRule {
         | ["build", "tags" | "platforms"] => MergeRule::Distinct(text_identity),
         ["depends_on"] => MergeRule::Names(&[("condition", "service_started")]),
         ["networks" | "models"] => MergeRule::Names(&[]),
-        ["build"] => MergeRule::Long("context"),
+        ["build"] => MergeRule::Shorthand("context"),
         ["logging"] => MergeRule::SameKind("driver"),
-        ["ulimits", _] | ["gpus" | "credential_spec" | "provider"] => MergeRule::Either,
-        [.., extension] if extension.starts_with("x-") => MergeRule::Either,
+        ["ulimits", _] | ["gpus" | "credential_spec" | "provider"] => MergeRule::MergeMapsOrReplace,
+        [.., extension] if extension.starts_with("x-") => MergeRule::MergeMapsOrReplace,
         _ => MergeRule::Plain,
     }
 }
@@ -89,7 +89,7 @@ impl MergeRule {
             (Self::Names(values), Value::List(items)) => {
                 Value::Map(items.into_iter().filter_map(|item| item_to_named_entry(item, values)).collect())
             }
-            (Self::Long(name), text @ Value::Text { .. }) => {
+            (Self::Shorthand(name), text @ Value::Text { .. }) => {
                 let key = Key { name: (*name).to_owned(), location: at.clone() };
                 Value::Map(vec![(key, Node { location: at.clone(), value: text })])
             }

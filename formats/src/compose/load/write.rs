@@ -3,7 +3,7 @@
 use crate::compose::tree::{Key, Node, Value};
 use std::fmt::Write as _;
 
-/// The text of a whole file.
+/// Serializes an interpolated tree as a YAML file.
 pub fn write(root: &Node) -> String {
     let mut root = root.clone();
     escape(&mut root);
@@ -20,7 +20,7 @@ fn escape(node: &mut Node) {
     }
 }
 
-/// The text of a file whose variables were not replaced.
+/// Serializes a tree whose variables were not interpolated.
 pub fn write_unresolved(root: &Node) -> String {
     let mut out = String::new();
     match &root.value {
@@ -70,10 +70,10 @@ fn indent(out: &mut String, columns: usize) {
     out.extend(std::iter::repeat_n(' ', columns));
 }
 
-/// Writes the entries of a mapping. If `begun` is set, the first entry continues the current line.
-fn write_entries(out: &mut String, entries: &[(Key, Node)], column: usize, mut begun: bool) {
+/// Writes the entries of a mapping. If `continues_line` is set, the first entry continues the current line.
+fn write_entries(out: &mut String, entries: &[(Key, Node)], column: usize, mut continues_line: bool) {
     for (key, value) in entries {
-        if !std::mem::take(&mut begun) {
+        if !std::mem::take(&mut continues_line) {
             indent(out, column);
         }
         // An unquoted `<<` would be a merge key.

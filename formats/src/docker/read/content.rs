@@ -1,4 +1,4 @@
-//! Secrets and configs.
+//! Parses secrets and configs from Docker's JSON.
 
 use crate::docker::fields::Fields;
 use crate::draft::ContentDraft;

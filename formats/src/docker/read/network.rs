@@ -1,4 +1,4 @@
-//! Networks.
+//! Parses networks from Docker's JSON.
 
 use crate::docker::fields::Fields;
 use rswarm_control::admission::NetworkSpec;
