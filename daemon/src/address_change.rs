@@ -71,7 +71,7 @@ async fn restart_member(daemon: &Arc<Daemon>, member: &Arc<Member>, next: Socket
     if !is_same {
         return Ok(());
     }
-    let handed_over = handover::leave(&daemon.host_services.config.run_dir, member.stop().await);
+    let handed_over = handover::hand_over(&daemon.host_services.config.run_dir, member.stop().await);
     if let Err(error) = handed_over {
         tracing::warn!(
             error = format!("{error:#}"),

@@ -57,7 +57,7 @@ pub struct DockerPort {
     pub ca: PathBuf,
     /// The server certificate (PEM).
     pub cert: PathBuf,
-    /// The key of that certificate (PEM).
+    /// The private key of the server certificate (PEM).
     pub key: PathBuf,
 }
 

@@ -96,7 +96,7 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
     let daemon = Arc::new(Daemon::new(host_services, api::port::serve));
     state.set(daemon.clone());
     let (mut first, resuming) = (None, stop.child_token());
-    if !daemon.resumed(&mut first).await {
+    if !daemon.attempt_resume(&mut first).await {
         crate::background::spawn(daemon.clone().resume(resuming, first));
     }
 
@@ -147,7 +147,7 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
         let Membership::Active(member) = daemon.membership() else { return Ok(()) };
         let sockets = member.stop().await;
         if !is_shutdown
-            && let Some(holder) = handover::leave(&config.run_dir, sockets)?
+            && let Some(holder) = handover::hand_over(&config.run_dir, sockets)?
             && let Some(service) = &service
         {
             service.release(holder);

@@ -31,7 +31,7 @@ const FDS_PER_MESSAGE: usize = 250;
 const NAMES_MAX: usize = 64 << 10;
 
 /// Hands the sockets over to the next daemon with the same run directory. Returns the PID of the holder process.
-pub fn leave(run_dir: &Path, sockets: Sockets) -> Result<Option<u32>> {
+pub fn hand_over(run_dir: &Path, sockets: Sockets) -> Result<Option<u32>> {
     if sockets.is_empty() {
         return Ok(None);
     }

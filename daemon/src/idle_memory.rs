@@ -48,7 +48,7 @@ fn pause() {
 #[derive(Clone, Copy)]
 struct BusyTime {
     since: Instant,
-    /// When the thread last had something to do.
+    /// When the thread last resumed work.
     resumed_at: Instant,
     busy: Duration,
 }

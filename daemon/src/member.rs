@@ -291,7 +291,7 @@ pub struct BootstrapManager {
     pub connections: Connections,
 }
 
-/// Makes the connections for an identity.
+/// Creates the TLS credentials and the dialer for an identity.
 pub fn create_connections(identity: &Identity) -> Result<Connections> {
     let credentials = Credentials::from_identity(identity)?;
     let dialer = Dialer::new(credentials.clone(), identity.cluster.clone())?;
@@ -365,7 +365,7 @@ const LEADER_LOST_HEARTBEATS: u32 = 30;
 const LEADER_SEARCH_HEARTBEATS: u32 = 30;
 
 impl FindLeader for Member {
-    fn reads(&self) -> bool {
+    fn can_serve_reads(&self) -> bool {
         self.denial().is_none() && self.log_loss_reason().is_none() && self.manager().is_some()
     }
 
@@ -387,7 +387,7 @@ impl FindLeader for Member {
             .is_some_and(|manager| manager.cluster().state().feature_level() >= level::REQUEST_DEDUPLICATION)
     }
 
-    fn admits(&self, level: u32) -> BoxFuture<'_, Result<(), Status>> {
+    fn check_feature_level(&self, level: u32) -> BoxFuture<'_, Result<(), Status>> {
         Box::pin(async move {
             let Some(manager) = self.manager() else { return Ok(()) };
             if admission::has_level(&manager.cluster().state(), level).is_ok() {
@@ -399,7 +399,7 @@ impl FindLeader for Member {
         })
     }
 
-    fn search(&self) -> Duration {
+    fn leader_search_timeout(&self) -> Duration {
         let manager = self.manager.load();
         manager.as_ref().map_or(Duration::ZERO, |manager| {
             manager.cluster().log().status().heartbeat_interval * LEADER_SEARCH_HEARTBEATS
@@ -469,7 +469,7 @@ impl FindLeader for Member {
         })
     }
 
-    fn replaced<'a>(&'a self, node: &'a str) -> BoxFuture<'a, ()> {
+    fn wait_for_leader_change<'a>(&'a self, node: &'a str) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let Some(manager) = self.manager() else { return };
             let log = manager.cluster().log().clone();

@@ -84,14 +84,14 @@ impl Daemon {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(RESUME_INTERVAL) => {}
             }
-            if self.resumed(&mut last_error).await {
+            if self.attempt_resume(&mut last_error).await {
                 return;
             }
         }
     }
 
     /// Makes one attempt to resume. Returns true if no retry is needed.
-    pub async fn resumed(&self, last_error: &mut Option<String>) -> bool {
+    pub async fn attempt_resume(&self, last_error: &mut Option<String>) -> bool {
         let _changing = self.membership_lock.lock().await;
         if last_error.is_some() && !matches!(self.membership(), Membership::Failed(_)) {
             return true;
@@ -115,7 +115,7 @@ impl Daemon {
     /// Restarts a stopped member with the stored identity, and keeps retrying in the background if that fails.
     pub async fn restart_from_identity(self: &Arc<Self>) {
         let mut first = None;
-        if !self.resumed(&mut first).await {
+        if !self.attempt_resume(&mut first).await {
             crate::background::spawn(self.clone().resume(CancellationToken::new(), first));
         }
     }
@@ -160,8 +160,8 @@ impl Roles for Daemon {
 }
 
 impl FindLeader for Daemon {
-    fn reads(&self) -> bool {
-        self.member().is_ok_and(|member| member.reads())
+    fn can_serve_reads(&self) -> bool {
+        self.member().is_ok_and(|member| member.can_serve_reads())
     }
 
     fn managers(&self) -> Vec<Channel> {
@@ -172,22 +172,22 @@ impl FindLeader for Daemon {
         self.member().is_ok_and(|member| member.deduplicates_requests())
     }
 
-    fn admits(&self, level: u32) -> BoxFuture<'_, Result<(), Status>> {
-        Box::pin(async move { self.member()?.admits(level).await })
+    fn check_feature_level(&self, level: u32) -> BoxFuture<'_, Result<(), Status>> {
+        Box::pin(async move { self.member()?.check_feature_level(level).await })
     }
 
-    fn search(&self) -> Duration {
-        self.member().map_or(Duration::ZERO, |member| member.search())
+    fn leader_search_timeout(&self) -> Duration {
+        self.member().map_or(Duration::ZERO, |member| member.leader_search_timeout())
     }
 
     fn leader(&self) -> BoxFuture<'_, Result<Leader, Status>> {
         Box::pin(async move { self.member()?.leader().await })
     }
 
-    fn replaced<'a>(&'a self, node: &'a str) -> BoxFuture<'a, ()> {
+    fn wait_for_leader_change<'a>(&'a self, node: &'a str) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             if let Ok(member) = self.member() {
-                member.replaced(node).await;
+                member.wait_for_leader_change(node).await;
             }
         })
     }

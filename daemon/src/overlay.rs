@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The protocol name of the overlay's connections.
+/// The ALPN protocol ID of the overlay's connections.
 const ALPN: &[u8] = b"rswarm-data/1";
 const DNS_PORT: u16 = 53;
 /// Interval at which the host's `resolv.conf` is read.

@@ -32,7 +32,7 @@ impl OwnState {
     }
 
     fn cluster(&self) -> Option<Cluster> {
-        let daemon = self.0.get().filter(|daemon| daemon.reads())?;
+        let daemon = self.0.get().filter(|daemon| daemon.can_serve_reads())?;
         Some(daemon.member().ok()?.manager()?.cluster().clone())
     }
 }

@@ -11,7 +11,7 @@ pub fn with_bytes(registries: &Arc<RegistrySettings>, registry: &str, bytes: &[u
     match Credentials::from_json(bytes) {
         Ok(credentials) => Arc::new(registries.with_shared(registry, credentials)),
         Err(error) => {
-            // The image may be public.
+            // Continue without credentials, because the image may be public.
             tracing::warn!(registry, %error, "cannot parse the cluster's registry credentials");
             registries.clone()
         }

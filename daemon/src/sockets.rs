@@ -5,7 +5,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener};
 
-/// Connections that may wait to be accepted, for example during a daemon restart. The kernel caps it at `somaxconn`.
+/// The listen backlog, which holds connections during a daemon restart. The kernel caps it at `somaxconn`.
 const BACKLOG: i32 = 4096;
 
 /// Listens on exactly this address. An IPv6 socket accepts no IPv4 clients.

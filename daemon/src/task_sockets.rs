@@ -42,7 +42,7 @@ pub struct TaskAccess {
 }
 
 impl TaskAccess {
-    /// A new connection.
+    /// Opens a connection to the daemon.
     ///
     /// # Errors
     /// If the daemon is stopping, or has too many connections to accept.

@@ -10,8 +10,7 @@ use tracing_subscriber::registry::LookupSpan;
 /// The log filter if `RUST_LOG` sets none.
 const DEFAULT_FILTER: &str = "info,openraft=warn";
 
-/// Starts logging, and the record of panics. `RUST_LOG` takes directives such as `debug` or
-/// `info,rswarm::agent=trace`.
+/// Starts logging and recording panics. `RUST_LOG` takes directives such as `debug` or `info,rswarm::agent=trace`.
 pub fn init() {
     crate::supervisor::watch();
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(DEFAULT_FILTER));

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Shorter responses do not benefit from compression.
+/// The minimum size to compress. Shorter responses do not benefit from compression.
 const BYTES_MIN: u64 = 1_024;
 /// Substrings of compressible content types.
 const COMPRESSIBLE_TYPES: [&str; 7] = ["text/", "json", "javascript", "xml", "wasm", "svg", "font/ttf"];

@@ -40,9 +40,9 @@ pub struct SocketsRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(untagged)]
 pub enum Request {
-    /// For a connection.
+    /// Requests a connection to a task.
     Call(ConnectRequest),
-    /// For sockets.
+    /// Requests unconnected sockets for the socket pool.
     Supply(SocketsRequest),
 }
 

@@ -117,7 +117,7 @@ impl<'a> Exchange<'a> {
             (_, None) => path.parse(),
         };
         let target = target.map_err(|_| Box::new(error(StatusCode::BAD_REQUEST, "the path is not valid")))?;
-        forward::address(&mut request, route.target, self.host, target);
+        forward::set_upstream_target(&mut request, route.target, self.host, target);
         let Some(upload) = self.upload.clone() else { return Ok(request) };
         if route.target.protocol == Protocol::Http2 {
             request.headers_mut().remove(EXPECT);
@@ -186,7 +186,7 @@ pub(crate) fn forward_response(
         if !headers::is_only_chunked(response.headers()) {
             return error(StatusCode::BAD_GATEWAY, "the server used an unsupported transfer coding");
         }
-        // RFC 9112, section 6.3.
+        // `Transfer-Encoding` overrides `Content-Length` (RFC 9112, section 6.3).
         response.headers_mut().remove(CONTENT_LENGTH);
     }
     headers::strip_hop_by_hop(response.headers_mut());

@@ -57,7 +57,7 @@ impl Gateway {
         let is_retryable = request.body().is_end_stream() && is_idempotent(request.method());
         let (mut tried, mut failures, mut unreachable_since) = (Vec::new(), 0, None);
         let (mut connect_timeout, mut last) = (CONNECT_TIMEOUT[0], Failure::NoTask);
-        self.count();
+        self.credit_retry_budget();
         while failures < ATTEMPTS_MAX {
             // Tasks may have been replaced while the request waited.
             let newest = (!tried.is_empty()).then(|| self.view());
@@ -104,7 +104,7 @@ impl Gateway {
                 }
             };
             let load = task.begin();
-            let spare = is_retryable.then(|| copy(&request));
+            let spare = is_retryable.then(|| clone_without_body(&request));
             let mut error = match connection.send(request).await {
                 Ok(response) => return Ok(TaskResponse { response, task: task.clone(), load }),
                 Err(error) => error,
@@ -129,7 +129,7 @@ fn is_idempotent(method: &Method) -> bool {
 }
 
 /// A copy of a request without a body.
-fn copy(request: &Request<Body>) -> Request<Body> {
+fn clone_without_body(request: &Request<Body>) -> Request<Body> {
     let mut copy = Request::new(empty());
     copy.method_mut().clone_from(request.method());
     copy.uri_mut().clone_from(request.uri());
@@ -139,7 +139,12 @@ fn copy(request: &Request<Body>) -> Request<Body> {
 }
 
 /// Sets the version, host and URI of a request as the target's protocol requires. `rest` is the path and the query.
-pub(crate) fn address(request: &mut Request<Body>, target: Target, host: &str, rest: PathAndQuery) {
+pub(crate) fn set_upstream_target(
+    request: &mut Request<Body>,
+    target: Target,
+    host: &str,
+    rest: PathAndQuery,
+) {
     let host = if target.keeps_host { host } else { "localhost" };
     let mut parts = http::uri::Parts::default();
     parts.path_and_query = Some(rest);

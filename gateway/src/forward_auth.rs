@@ -37,7 +37,7 @@ impl Exchange<'_> {
         // The service must see the same normalized path as the task.
         let query = self.target.find('?').map_or("", |at| &self.target[at..]);
         headers::set(header_map, "x-forwarded-uri", &format!("{}{query}", self.path));
-        forward::address(&mut check, *target, authority, path.parse().map_err(|_| failed())?);
+        forward::set_upstream_target(&mut check, *target, authority, path.parse().map_err(|_| failed())?);
         let sent = tokio::time::timeout(TIMEOUT, self.gateway.forward(service, *target, None, check)).await;
         let TaskResponse { response, load, .. } = sent.ok().and_then(Result::ok).ok_or_else(failed)?;
         if !response.status().is_success() {

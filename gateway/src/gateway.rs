@@ -88,7 +88,7 @@ impl Gateway {
         self.connector.refill_sockets().await;
     }
 
-    /// The requests since the gateway started, by service and version.
+    /// The request counts since the gateway started, by service and version.
     pub fn counts(&self) -> Vec<RequestCounts> {
         self.view().counts.snapshot()
     }
@@ -109,7 +109,7 @@ impl Gateway {
     }
 
     /// Credits the retry budget for one request.
-    pub(crate) fn count(&self) {
+    pub(crate) fn credit_retry_budget(&self) {
         if self.retry_budget.load(Ordering::Relaxed) < RETRY_BUDGET_MAX {
             self.retry_budget.fetch_add(1, Ordering::Relaxed);
         }

@@ -31,7 +31,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// A log with this output.
+    /// Creates an access log that writes to `output`.
     pub(crate) fn new(mut output: Box<dyn Write + Send>) -> Self {
         let (sender, lines) = sync_channel(QUEUE_MAX);
         let skipped = Arc::new(AtomicU64::new(0));

@@ -32,7 +32,7 @@ pub(crate) struct Origin<'a> {
     arrival: ConnectionInfo,
     /// Whether a trusted proxy forwarded the request.
     is_from_trusted_proxy: bool,
-    /// The client itself.
+    /// The original client's address.
     client: IpAddr,
     /// The entries of `X-Forwarded-For` from a trusted proxy.
     forwarded: Vec<Option<IpAddr>>,

@@ -42,7 +42,7 @@ pub struct HttpChallenge {
 pub struct Service {
     /// The service's name.
     pub name: String,
-    /// Its routes.
+    /// The service's routes.
     pub routes: Vec<Route>,
     /// The tasks that are currently eligible for requests.
     pub tasks: Vec<Task>,

@@ -17,9 +17,9 @@ pub(crate) const HEADER_BYTES_MAX: usize = 64 << 10;
 /// The timeouts for client connections.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientTimeouts {
-    /// Between two requests.
+    /// The maximum idle time between two requests.
     pub idle_timeout: Duration,
-    /// From the first byte of a request to the end of its headers.
+    /// The maximum time from the first byte of a request to the end of its headers.
     pub header_timeout: Duration,
     /// The idle timeout while the client is sending a request body.
     pub body: Duration,

@@ -16,7 +16,7 @@ pub(crate) struct RoutingView {
     router: Router<(usize, usize)>,
     challenge_responses: Vec<table::HttpChallenge>,
     pub(crate) settings: GatewaySettings,
-    /// Shared by all views.
+    /// The request counters, shared by all views.
     pub(crate) counts: Arc<CounterRegistry>,
 }
 

@@ -59,7 +59,7 @@ const METRICS: [Metric; 17] = [
     (Counter, "container_fs_writes_bytes_total", "Bytes written to disks.", |of| of.written_bytes as f64),
 ];
 
-/// A metric of networks: its name, its description, and its value for a device and for a container.
+/// A network metric: its name, its description, and its value for a device and for a container.
 type NetworkMetric = (&'static str, &'static str, fn(&Device) -> u64, fn(&pb::TaskUsage) -> u64);
 
 const NETWORK_METRICS: [NetworkMetric; 2] = [
@@ -156,7 +156,7 @@ fn add_filesystems(text: &mut TextEncoder, root: &Labels, machine: &Machine) {
     }
 }
 
-/// Adds the numbers of containers by their state, as Docker's engine does.
+/// Adds the container counts by state, as Docker Engine does.
 fn add_states(text: &mut TextEncoder, containers: &Containers) {
     let count = |states: &[State]| {
         let found = containers.all.iter().filter(|container| states.contains(&container.state.state()));

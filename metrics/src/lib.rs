@@ -53,7 +53,7 @@ struct MetricsSnapshot {
     status: pb::StatusResponse,
     containers: Containers,
     machine: Machine,
-    /// Only set on the leader.
+    /// The cluster's objects; only set on the leader.
     cluster: Option<Cluster>,
 }
 

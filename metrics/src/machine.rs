@@ -77,7 +77,7 @@ pub(super) struct Filesystem {
     pub(super) available_bytes: u64,
 }
 
-/// The kernel's files.
+/// The contents of the files in `/proc`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ProcFiles<'a> {
     pub(super) stat: &'a str,

@@ -41,9 +41,9 @@ impl Format {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MetricSubset {
     All,
-    /// Those of cAdvisor.
+    /// The container metrics that cAdvisor exports.
     Containers,
-    /// Those of node_exporter.
+    /// The host metrics that node_exporter exports.
     Node,
 }
 

@@ -40,9 +40,9 @@ pub struct Config {
     /// entries are kept, or fewer if they exceed half this size. The effective limit is at least a quarter of the last
     /// snapshot's size. Default 32 MiB.
     pub log_bytes_max: u64,
-    /// Time without a new entry after which the log is quiet. Default 30 s.
+    /// Time without a new entry after which the log counts as idle. Default 30 s.
     pub quiet_after: Duration,
-    /// Replaces `log_bytes_max` while the log is quiet. Default 4 MiB.
+    /// Replaces `log_bytes_max` while the log is idle. Default 4 MiB.
     pub quiet_bytes_max: u64,
     /// Size of a log segment, 64 KiB to 1 GiB. The next segment is preallocated. Default 16 MiB.
     pub segment_bytes: u64,
@@ -57,7 +57,7 @@ pub struct Config {
     /// How long the applied index can be stuck behind the commit index before [`crate::Status::stalled`] is set.
     /// Default 5 s.
     pub stall_timeout: Duration,
-    /// The simulated parts.
+    /// The simulated disk and injected faults.
     #[cfg(feature = "sim")]
     pub sim: crate::sim::Sim,
 }

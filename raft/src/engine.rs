@@ -139,7 +139,7 @@ impl Core {
         DiskStatus { full: self.disk_full().is_some(), ..self.store.gauge().disk_status() }
     }
 
-    /// The disks of the other voters that this leader hears from.
+    /// The disk status of the other voters that respond to this leader.
     pub(crate) fn disks_of_voters(&self) -> BTreeMap<RaftId, DiskStatus> {
         let metrics = self.raft.metrics().current();
         let acked = self.acked_within(&metrics, self.config.election_max);

@@ -60,7 +60,7 @@ pub enum ProposeError {
     /// wait for one if none is known.
     #[error("this manager is not the leader; {}", leader_text(leader))]
     NotLeader { leader: Option<Member> },
-    /// This manager leads but cannot reach a quorum. The command is not in the log.
+    /// This manager is the leader but cannot reach a quorum. The command is not in the log.
     #[error("a majority of the managers is unreachable")]
     Unavailable,
     /// The command may or may not be committed, now or later. The caller should check before it proposes the
@@ -109,7 +109,7 @@ pub enum TransferError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum ChangeError {
-    /// This manager does not lead and could not forward the change.
+    /// This manager is not the leader and could not forward the change.
     #[error("the change must be made by the leader; {}", leader_text(leader))]
     NotLeader { leader: Option<Member> },
     #[error("the new manager did not catch up with the log in time; is it running and reachable?")]

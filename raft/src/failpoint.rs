@@ -1,9 +1,8 @@
-//! The points at which a simulation can cut the power.
+//! Failpoints at which a simulation can inject a power failure.
 
 use std::io;
 
-/// Marks a point in the code. Fails only if a simulation has just cut the power here; does nothing in a
-/// release.
+/// Marks a failpoint. Fails only if a simulation has just cut the power here; a no-op in release builds.
 #[inline]
 pub(crate) fn check_failpoint(point: &'static str) -> io::Result<()> {
     #[cfg(feature = "sim")]

@@ -24,7 +24,12 @@ const TERM: u64 = 1;
 ///
 /// # Errors
 /// See [`OpenError`]; [`OpenError::Start`] if a log exists there.
-pub fn begin_with(config: &Config, me: &Member, index: u64, state: Box<dyn Frozen>) -> Result<(), OpenError> {
+pub fn create_from_backup(
+    config: &Config,
+    me: &Member,
+    index: u64,
+    state: Box<dyn Frozen>,
+) -> Result<(), OpenError> {
     let start = |reason: String| OpenError::Start { dir: config.dir.clone(), reason };
     let io = |error| OpenError::io(&config.dir, error);
     if exists(&config.dir).map_err(io)? {

@@ -1,6 +1,5 @@
-//! Functions that receive arbitrary bytes from the fuzzer (`fuzz/` beside the workspace), and from the tests
-//! that replay its findings. No input may cause a panic, and accepted input must give the same result a
-//! second time.
+//! Fuzz targets, called by the fuzzer (`fuzz/`) and by the tests that replay its findings. No input may cause a panic,
+//! and accepted input must give the same result a second time.
 
 use std::path::Path;
 
@@ -15,7 +14,7 @@ use crate::types::SnapshotMeta;
 use crate::wire::{self, ClusterIdentity, Envelope};
 use crate::{ClusterEpoch, ClusterTag, RaftId};
 
-/// A frame from another manager, with the cluster and epoch that it names.
+/// Fuzzes the decoding of a frame from another manager, using the cluster and epoch that the frame names.
 pub fn frame(bytes: &[u8]) {
     let frame = Bytes::copy_from_slice(bytes);
     let Ok(envelope) = Envelope::decode(frame.clone()) else { return };
@@ -30,9 +29,9 @@ pub fn frame(bytes: &[u8]) {
     wire::convert_to_openraft(body);
 }
 
-/// The files of a log, in `dir`, which is empty before and after. The first byte decides whether the rest is
-/// a raw segment, or records that are sealed here as the writer would: each has its length in two bytes, then
-/// a message. A length of 0xffff begins the next segment.
+/// Fuzzes log recovery in `dir`, which is empty before and after. The first byte decides whether the rest is a raw
+/// segment, or records that are sealed here as the writer would: each has its length in two bytes, then a message. A
+/// length of 0xffff begins the next segment.
 pub fn log(dir: &Path, bytes: &[u8]) {
     let Some((first, rest)) = bytes.split_first() else { return };
     match first % 2 {
@@ -43,8 +42,8 @@ pub fn log(dir: &Path, bytes: &[u8]) {
     clear(dir);
 }
 
-/// A snapshot file, in `dir`, which is empty before and after. The bytes also serve as the description of
-/// what a snapshot covers.
+/// Fuzzes the snapshot reader in `dir`, which is empty before and after. The bytes are also decoded as snapshot
+/// metadata.
 pub fn snapshot(dir: &Path, bytes: &[u8]) {
     if let Ok(Ok(meta)) = SnapshotMetaPb::decode(bytes).map(SnapshotMeta::try_from) {
         let back = SnapshotMeta::try_from(SnapshotMetaPb::from(&meta));

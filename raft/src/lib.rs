@@ -44,7 +44,7 @@ pub use engine::ProposalResult;
 pub use error::{ChangeError, OpenError, ProposeError, ReadError, TransferError};
 pub use followers::Follower;
 pub use force::force_new_cluster;
-pub use from_backup::begin_with;
+pub use from_backup::create_from_backup;
 pub use log::Log;
 pub use membership::MemberRole;
 pub use network::{Exchange, Frames, ResponseStream, Transport, Unreachable};
@@ -120,7 +120,7 @@ impl fmt::Display for ClusterEpoch {
     }
 }
 
-/// A manager that takes part in the log.
+/// A member of the Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
     /// The manager's Raft member ID.
@@ -162,7 +162,7 @@ pub struct Entry {
 ///
 /// Every manager applies the same entries in the same order, so `apply` must depend on nothing else: no
 /// clock, no randomness. After a restart the newest snapshot is restored, and the entries after it are
-/// applied again. A panic in any of these functions stops the log; [`Status::failed`] reports it.
+/// applied again. A panic in any of these functions stops the log; [`Status::fatal_error`] reports it.
 pub trait StateMachine: Send + 'static {
     /// Applies a batch and returns a response for each entry, in order; the responses go to the proposers. Runs
     /// on an async worker, so it must not block. Data for readers is best published once, at the end.
@@ -178,7 +178,7 @@ pub trait StateMachine: Send + 'static {
     fn restore(&mut self, index: u64, from: &mut dyn Read) -> io::Result<()>;
 }
 
-/// A view of the state that no longer changes.
+/// An immutable view of the state, from which a snapshot is written.
 pub trait Frozen: Send + 'static {
     /// Writes the state. Runs on a thread that may block, while entries are applied to the live state.
     ///

@@ -30,7 +30,7 @@ use crate::{
 /// A manager's handle to the replicated log; clones share it.
 ///
 /// The log runs on the tokio runtime on which it was opened, until [`Log::shutdown`] is called or the last
-/// clone is dropped. If it fails ([`Status::failed`]), shut it down and open it again: everything
+/// clone is dropped. If it fails ([`Status::fatal_error`]), shut it down and open it again: everything
 /// acknowledged is on disk.
 #[derive(Clone)]
 pub struct Log(Arc<Handle>);

@@ -290,7 +290,7 @@ impl Core {
             let late = |_| ChangeError::Unknown("timed out waiting for a quorum".into());
             let error = match timeout_at(deadline, written).await.map_err(late)? {
                 Ok(written) => {
-                    // The caller then finds the change in the status.
+                    // Wait until the status shows the change, so that the caller sees it.
                     let index = written.log_id.index;
                     self.wait(self.config.request_timeout, |status| status.membership_index >= index).await;
                     return Ok(());

@@ -117,7 +117,7 @@ impl Network {
         self.reachable_peer(from, to.id).ok_or_else(|| Unreachable::new(format!("no route to {to}")))
     }
 
-    /// The frames until the connection is cut.
+    /// Passes frames through until the connection is cut.
     fn until_cut(&self, frames: Frames, from: RaftId, to: RaftId) -> Frames {
         let network = self.clone();
         Box::pin(frames.take_while(move |_| std::future::ready(network.reachable_peer(from, to).is_some())))

@@ -37,7 +37,7 @@ use crate::types::{Contact, LogId, Types, Vote};
 use crate::wire::{self, Body, ClusterIdentity, SnapshotBeginPb, SnapshotEndPb, TransferPb};
 use crate::{ClusterEpoch, Member, RaftId};
 
-/// When the leader was last heard, as recorded by the receiving side.
+/// The time of the last message from the leader, as recorded by the receiving side.
 #[derive(Default)]
 pub(crate) struct LeaderContact(Mutex<Option<std::time::Instant>>);
 
@@ -243,7 +243,7 @@ impl Client {
     }
 
     /// Updates the peer's address: openraft keeps a client for as long as the peer is a member.
-    fn find_peer(&mut self) {
+    fn refresh_peer_address(&mut self) {
         let members = self.context.members.lock().expect("nothing panics while it holds this lock");
         if let Some(present) = members.get(&self.to.id) {
             self.to.clone_from(present);
@@ -263,7 +263,7 @@ impl NetAppend<Types> for Client {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<Types>> {
-        self.find_peer();
+        self.refresh_peer_address();
         let body = self.context.append(self.to.id, &request);
         match self.context.exchange(&self.to, body, option.hard_ttl()).await.map_err(rpc_error)? {
             Body::AppendDone(done) => Ok(match StreamAppendResult::<Types>::from(done) {
@@ -291,7 +291,7 @@ impl NetStreamAppend<Types> for Client {
         if !self.streams {
             return stream_append_sequential(self, input, option);
         }
-        self.find_peer();
+        self.refresh_peer_address();
         Box::pin(async move {
             // Take the first request before connecting, because that is when openraft applies its backoff. Otherwise
             // an unreachable manager would be redialed in a tight loop.
@@ -416,7 +416,7 @@ impl NetTransferLeader<Types> for Client {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<Types>> {
-        self.find_peer();
+        self.refresh_peer_address();
         let body = Body::Transfer(TransferPb {
             from: (*request.from_leader()).into(),
             to: *request.to_node_id(),
@@ -449,7 +449,7 @@ impl NetSnapshot<Types> for Client {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        self.find_peer();
+        self.refresh_peer_address();
         self.context.snapshots_sent.fetch_add(1, Ordering::Relaxed);
         let taken = Arc::new(AtomicU64::new(0));
         let (frames, reader) = self.snapshot_frames(vote, snapshot.snapshot, taken.clone());

@@ -117,7 +117,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Whether the power was cut or the disk was fenced.
+    /// Whether the power was cut or writes were stopped.
     pub fn is_dead(&self) -> bool {
         self.state().dead
     }

@@ -20,7 +20,7 @@ use crate::{ClusterEpoch, Member, RaftId};
 pub enum Role {
     /// Accepts proposals.
     Leader,
-    /// Votes and follows.
+    /// Replicates the log and votes.
     Follower,
     /// Stands for election.
     Candidate,
@@ -76,7 +76,7 @@ pub struct Status {
 }
 
 impl Status {
-    /// Whether this manager leads.
+    /// Whether this manager is the leader.
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }
@@ -110,7 +110,7 @@ impl Status {
 
 pub(crate) type Metrics = RaftMetrics<Types>;
 
-/// Minimum time between two statuses, unless the leader, a vote or the membership changes.
+/// Minimum time between status updates, unless the leader, a vote or the membership changes.
 const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// Converts openraft's metrics to statuses until openraft stops. Runs as a task.

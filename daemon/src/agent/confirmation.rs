@@ -15,7 +15,7 @@ const GATEWAY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pending acknowledgment of the latest table.
 pub(super) struct PendingTableAck {
     outbox: Outbox,
-    /// The generation of the applied table, until it is confirmed.
+    /// The generation of the applied table, while its acknowledgment is pending.
     open: Option<u64>,
     /// When to stop waiting for the gateway to receive the challenge responses. Later tables are not delayed further.
     deadline: Option<Instant>,

@@ -68,7 +68,7 @@ impl TaskRunner {
         match credential.map(read) {
             Some(Ok(bytes)) => registry_credentials::with_bytes(&self.registries, image.registry(), &bytes),
             Some(Err(error)) => {
-                // The image may be public.
+                // Continue without credentials, because the image may be public.
                 tracing::warn!(%image, error = format!("{error:#}"), "cannot read the cluster's registry credentials");
                 self.registries.clone()
             }
@@ -109,7 +109,7 @@ fn eval_expression(
     if let Some(expanded) = placeholders.lookup(expression) {
         return Ok(expanded);
     }
-    let (function, argument) = template::call(expression)?;
+    let (function, argument) = template::parse_call(expression)?;
     let (kind, files) = match function {
         "env" => {
             let mut variables = spec.env.iter().rev();

@@ -290,7 +290,7 @@ pub async fn forward(
     let stream = match executor.connect(&id, port).await {
         Ok(stream) => stream,
         Err(error) => {
-            let reason = format!("cannot connect to port {port} of the task: {}", root(&error));
+            let reason = format!("cannot connect to port {port} of the task: {}", root_cause(&error));
             send_output(&sink, Output::Failed(pb::EnterFailed { code: 1, message: reason })).await;
             return;
         }
@@ -327,7 +327,7 @@ pub async fn forward(
 }
 
 /// The innermost cause of an error.
-fn root(error: &Error) -> String {
+fn root_cause(error: &Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(deeper) = cause.source() {
         cause = deeper;

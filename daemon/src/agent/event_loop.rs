@@ -192,7 +192,7 @@ impl AgentLoop {
             SessionMessage::Table(message) => self.tables.receive_table(message),
             SessionMessage::Update(message) => self.tables.update(&message),
             SessionMessage::Managers(list) => {
-                self.assigned_role.send_replace(AssignedRole::Be(list));
+                self.assigned_role.send_replace(AssignedRole::Assigned(list));
             }
             SessionMessage::Outdated(by) => {
                 // Tasks on this node keep running until an operator intervenes.

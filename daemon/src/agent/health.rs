@@ -54,7 +54,7 @@ pub fn labels(spec: &ContainerSpec, config: &ImageConfig) -> Vec<(String, String
 
 /// Whether a container has a health check, by its labels. Such a container counts as running once it is
 /// healthy.
-pub fn is_checked(labels: &BTreeMap<String, String>) -> bool {
+pub fn has_health_check(labels: &BTreeMap<String, String>) -> bool {
     labels.contains_key(HEALTH_LABEL)
 }
 
@@ -138,7 +138,7 @@ impl HealthCheckers {
             let started_at = Timestamp(running.started_unix_ns / 1_000_000);
             self.logs.retain(|container| self.executor.inspect(container).is_ok());
             checkers.spawn(watch().run_health_checks(check, started_at));
-        } else if is_checked(labels) {
+        } else if has_health_check(labels) {
             // Running without the check is better than never becoming healthy.
             tracing::error!(%task, "cannot decode the container's health check; treating the task as healthy");
             let (found, healthy) = (self.observation_tx.clone(), Observation::Healthy);
@@ -333,7 +333,7 @@ mod tests {
     fn check(spec: &ContainerSpec, config: &ImageConfig) -> Option<HealthCheck> {
         let labels = labels(spec, config).into_iter().collect();
         assert_eq!(
-            is_checked(&labels),
+            has_health_check(&labels),
             decode_label::<pb::HealthCheck, HealthCheck>(&labels, HEALTH_LABEL).is_some()
         );
         decode_label::<pb::HealthCheck, HealthCheck>(&labels, HEALTH_LABEL)

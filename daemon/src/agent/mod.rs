@@ -96,7 +96,7 @@ pub enum SessionMessage {
     Difference(pb::AssignmentDifference),
     /// A chunk of a payload that the next assignment needs.
     Payload(pb::PayloadChunk),
-    /// The leader has acknowledged the heartbeat that was sent at this [`boot_ms`] timestamp.
+    /// The leader has acknowledged the heartbeat that was sent at this `boot_time_ms` timestamp.
     Confirmed(Timestamp),
     /// The overlay's table.
     Table(pb::Table),
@@ -113,17 +113,17 @@ pub enum SessionMessage {
 /// The role that the cluster gives this node.
 #[derive(Clone, Debug)]
 pub enum AssignedRole {
-    /// Unknown so far.
+    /// No role has been received yet.
     None,
     /// Worker or manager, according to this list.
-    Be(pb::ManagerList),
+    Assigned(pb::ManagerList),
     /// No role for now: the cluster has moved to this epoch, and this manager belongs to an earlier one.
     Outdated(ClusterEpoch),
     /// The node is no longer a member, for this reason.
     Gone(String),
 }
 
-/// The services and settings of an agent.
+/// The dependencies and settings of an agent.
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct AgentConfig {
     pub host_services: HostServices,
@@ -512,7 +512,7 @@ impl Agent {
     /// Shuts the overlay down. Returns its sockets for the next daemon, along with the resource usage history.
     pub async fn hand_over_sockets(&self) -> Sockets {
         let mut sockets = self.overlay.shutdown().await;
-        self.usage_history.leave(&mut sockets, crate::clock::now());
+        self.usage_history.hand_over(&mut sockets, crate::clock::now());
         sockets
     }
 
@@ -556,7 +556,7 @@ fn observe_container(executor: &Executor, container: &executor::Container) -> Ob
 /// A container with a health check counts as running once it is healthy.
 fn start_observation(container: &executor::Container, pid: i32) -> Observation {
     let pid = pid.unsigned_abs();
-    if health::is_checked(&container.labels) {
+    if health::has_health_check(&container.labels) {
         Observation::Starting { pid }
     } else {
         Observation::Running { pid }

@@ -112,7 +112,7 @@ impl Outbox {
         reports.unsent.retain(|task| known(task));
     }
 
-    /// Confirms the table of this generation.
+    /// Queues an acknowledgment of the table with this generation.
     pub fn ack_table(&self, generation: u64) {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).pending_table_ack = Some(generation);
         self.update.notify_one();
@@ -223,7 +223,7 @@ impl KnownManagers {
     }
 }
 
-/// The services and channels of a session.
+/// The dependencies and channels of the session with the leader.
 #[allow(missing_docs, reason = "the names and types say it")]
 pub struct Session {
     pub dialer: Arc<Dialer>,

@@ -124,7 +124,7 @@ async fn write(
     }
 }
 
-/// Our end of a terminal.
+/// The master side of a pseudoterminal.
 pub struct PtyMaster(AsyncFd<OwnedFd>);
 
 impl PtyMaster {

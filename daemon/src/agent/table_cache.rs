@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// The maximum delay between writes.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const WRITE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The delay between writes, as a multiple of the last write's duration.
 const WRITE_DELAY_FACTOR: u32 = 10;
 
@@ -79,15 +79,15 @@ impl TableCache {
 
     async fn wait_for_write(&mut self) {
         let Some(writing) = &mut self.write_task else { return };
-        let took = writing.await.unwrap_or(PAUSE_MAX);
+        let took = writing.await.unwrap_or(WRITE_DELAY_MAX);
         self.write_task = None;
-        self.next_write_at = Instant::now() + pause(took);
+        self.next_write_at = Instant::now() + write_delay(took);
     }
 }
 
 /// The delay after a write of duration `took`.
-fn pause(took: Duration) -> Duration {
-    (took * WRITE_DELAY_FACTOR).min(PAUSE_MAX)
+fn write_delay(took: Duration) -> Duration {
+    (took * WRITE_DELAY_FACTOR).min(WRITE_DELAY_MAX)
 }
 
 #[cfg(test)]
@@ -97,8 +97,8 @@ mod tests {
 
     #[test]
     fn slow_writes_are_followed_by_long_pauses() {
-        assert_eq!(pause(Duration::from_millis(3)), Duration::from_millis(30));
-        assert_eq!(pause(Duration::from_secs(9)), PAUSE_MAX);
+        assert_eq!(write_delay(Duration::from_millis(3)), Duration::from_millis(30));
+        assert_eq!(write_delay(Duration::from_secs(9)), WRITE_DELAY_MAX);
     }
 
     #[tokio::test]

@@ -141,7 +141,7 @@ impl TableManager {
         self.pending_ack.wait_until_due(&self.route_sender)
     }
 
-    /// Confirms the applied table.
+    /// Acknowledges the applied table to the leader.
     pub(super) fn acknowledge(&mut self) {
         self.pending_ack.finish(&self.route_sender);
     }

@@ -70,7 +70,7 @@ pub fn container_id(task: TaskId) -> String {
     task.to_string()
 }
 
-/// The task of a container, if it is one of ours.
+/// The ID of a container's task; `None` if the container does not belong to a task.
 pub fn parse_task_id(container: &str) -> Option<TaskId> {
     container.parse().ok()
 }

@@ -25,8 +25,8 @@ pub fn render_template(text: &str, value: impl Fn(&str) -> Result<String>) -> Re
     Ok(filled)
 }
 
-/// The function and the argument of an expression such as `env "HOME"`.
-pub fn call(expression: &str) -> Result<(&str, String)> {
+/// Parses an expression such as `env "HOME"` into its function and argument.
+pub fn parse_call(expression: &str) -> Result<(&str, String)> {
     let (function, argument) = expression.split_once(char::is_whitespace).unwrap_or((expression, ""));
     let argument = argument.trim();
     let raw = argument.strip_prefix('`').and_then(|rest| rest.strip_suffix('`'));
@@ -45,7 +45,7 @@ mod tests {
         let value = |expression: &str| match expression {
             ".Node.Hostname" => Ok("n1".to_owned()),
             "large" => Ok("x".repeat(600_000)),
-            _ => call(expression).map(|(function, argument)| format!("<{function} of {argument}>")),
+            _ => parse_call(expression).map(|(function, argument)| format!("<{function} of {argument}>")),
         };
         render_template(text, value).unwrap_or_else(|error| format!("{error:#}"))
     }

@@ -214,7 +214,7 @@ impl Local {
             rswarm_raft::Member { id: RaftId(member_id.0), addr: advertise.to_string(), node: node.clone() };
         let index = state.applied_index();
         let written = crate::background::spawn_blocking(move || {
-            rswarm_raft::begin_with(&location.config(), &me, index, cluster::freeze_state(state))
+            rswarm_raft::create_from_backup(&location.config(), &me, index, cluster::freeze_state(state))
         });
         let begun = async {
             written.await.context("the Raft log writer task failed")?.context("cannot write the Raft log")?;
@@ -224,7 +224,7 @@ impl Local {
             ensure!(member.log_loss_reason().is_none(), "the Raft log was written but cannot be read back");
             Ok(member)
         };
-        let member = begun.await.inspect_err(|_: &anyhow::Error| local::forget(&state_dir))?;
+        let member = begun.await.inspect_err(|_: &anyhow::Error| local::clean_up_membership(&state_dir))?;
         self.daemon.set_membership(Membership::Active(member.clone()));
         local::session(&member).await.with_context(|| {
             format!("the cluster was restored, but did not respond within {} s", READY_TIMEOUT.as_secs())

@@ -22,7 +22,7 @@ pub struct ContainersService {
 }
 
 impl ContainersService {
-    /// Serves the containers of this daemon.
+    /// Creates the service for this daemon's containers.
     pub fn new(daemon: Arc<Daemon>) -> Self {
         Self { daemon }
     }

@@ -1,4 +1,4 @@
-//! Secrets, configs and credentials.
+//! Handles requests about secrets, configs and registry credentials.
 
 use super::control::{Control, is_repeated, rejected, request_id};
 use rswarm_control::ContentId;
@@ -55,7 +55,7 @@ impl Control {
             return Ok(response);
         }
         // This is a retry: the first attempt made the change, but the client still has to wait for the services.
-        let services = if has_bytes { up_to_date(&after, content) } else { Vec::new() };
+        let services = if has_bytes { services_using_current_version(&after, content) } else { Vec::new() };
         Ok(pb::UpdateContentResponse { changed: true, services, ..response })
     }
 
@@ -108,7 +108,7 @@ pub(super) fn update_content_response(
 }
 
 /// The services that use the current version of a secret or config. Jobs are excluded, since updates skip them.
-fn up_to_date(state: &State, id: ContentId) -> Vec<String> {
+fn services_using_current_version(state: &State, id: ContentId) -> Vec<String> {
     let Some(content) = state.content(id) else { return Vec::new() };
     let (_, current) = content.current_version();
     let users =

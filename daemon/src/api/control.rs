@@ -54,13 +54,13 @@ pub struct Control {
 const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Control {
-    /// Serves the control port of this member.
+    /// Creates the service for this member's control port.
     pub fn for_member(member: &Arc<Member>) -> Self {
         let member = member.clone();
         Self::new(Arc::new(move || Some(member.clone())))
     }
 
-    /// Looks up this machine's current member, if any, on each call.
+    /// Creates a service that looks up this machine's current member, if any, on each call.
     pub fn new(member: Arc<dyn Fn() -> Option<Arc<Member>> + Send + Sync>) -> Self {
         let (of_manager, of_dialer, of_host) = (member.clone(), member.clone(), member.clone());
         let of_agent = member.clone();

@@ -15,7 +15,7 @@ use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::planned_request::What;
 use tonic::Status;
 
-/// The format of plan files.
+/// The format version of plan files.
 const PLAN_FORMAT: u32 = 1;
 
 impl Control {

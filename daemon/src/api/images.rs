@@ -35,7 +35,7 @@ fn message(image: &Image) -> pb::Image {
     }
 }
 
-/// The details of some images.
+/// Returns the details of the named images.
 pub async fn inspect(host_services: &HostServices, names: Vec<String>) -> Result<Vec<pb::ImageDetails>> {
     let store = host_services.images.clone();
     blocking(move || {

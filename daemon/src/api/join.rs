@@ -27,7 +27,7 @@ pub struct Join {
 }
 
 impl Join {
-    /// `manager` returns the manager that runs here now, if any.
+    /// Creates the service. `manager` returns the manager currently running on this node, if any.
     pub fn new(manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>) -> Self {
         Self { manager }
     }

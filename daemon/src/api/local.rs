@@ -4,7 +4,7 @@
 mod membership;
 
 pub use membership::request_join;
-pub(super) use membership::{addresses, availability, forget, root_tokens, session};
+pub(super) use membership::{addresses, availability, clean_up_membership, root_tokens, session};
 
 use super::status::status;
 use super::{backup, images, logins, volumes};
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How long `init` waits for the first term, and `join` for the first session.
+/// How long `init` waits to become leader, and `join` waits for its first session.
 pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a manager may take to catch up with the others.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,7 +31,7 @@ pub struct Local {
 }
 
 impl Local {
-    /// Serves this daemon.
+    /// Creates the service for this daemon.
     pub fn new(daemon: Arc<Daemon>) -> Self {
         Self { daemon }
     }

@@ -129,8 +129,10 @@ async fn wait_for_role(member: &Member) -> Result<pb::Role> {
         let mut orders = member.agent().assigned_role();
         loop {
             match orders.borrow_and_update().clone() {
-                AssignedRole::Be(list) if list.role() == pb::Role::Worker => return Ok(pb::Role::Worker),
-                AssignedRole::Be(list) if list.role() == pb::Role::Manager && is_voter(member) => {
+                AssignedRole::Assigned(list) if list.role() == pb::Role::Worker => {
+                    return Ok(pb::Role::Worker);
+                }
+                AssignedRole::Assigned(list) if list.role() == pb::Role::Manager && is_voter(member) => {
                     return Ok(pb::Role::Manager);
                 }
                 AssignedRole::Gone(message) => anyhow::bail!("{message}"),

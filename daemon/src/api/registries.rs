@@ -17,7 +17,7 @@ pub struct RegistryService {
     manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,
 }
 
-/// Serves the control port of a member.
+/// Creates the gRPC server for a member's control port.
 pub fn server(
     host_services: &HostServices,
     manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,

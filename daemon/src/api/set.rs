@@ -136,10 +136,10 @@ pub(super) fn apply_set_response(
 ) -> pb::ApplySetResponse {
     let release = after.releases_of(&set.owner).into_iter().find(|release| commit.created_release(release));
     // A rollback leaves some services of its release unchanged.
-    let is_left_alone = |name: &String| release.is_some_and(|release| release.unnamed.contains(name));
+    let is_unchanged = |name: &String| release.is_some_and(|release| release.unnamed.contains(name));
     let outcomes = object_outcomes(before, after, set)
         .into_iter()
-        .filter(|it| it.kind != "service" || !is_left_alone(&it.name));
+        .filter(|it| it.kind != "service" || !is_unchanged(&it.name));
     let (owner, release) = (set.owner.clone(), release.map_or(0, |release| release.number));
     let mut response = pb::ApplySetResponse { owner, release, ..Default::default() };
     for outcome in outcomes {

@@ -115,13 +115,13 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
         &mut response,
     );
     // Clients of the first release show only these plain messages.
-    let of_hosts =
+    let host_problems =
         response.problem_details.iter().filter(|problem| Kind::of(&problem.kind) >= Some(Kind::Disk));
-    let of_hosts = of_hosts.map(|problem| match problem.name.as_str() {
+    let host_problems = host_problems.map(|problem| match problem.name.as_str() {
         "" => problem.message.clone(),
         name => format!("node {name}: {}", problem.message),
     });
-    response.problems.extend(of_hosts.collect::<Vec<_>>());
+    response.problems.extend(host_problems.collect::<Vec<_>>());
     if let Some(state) = manager.map(|manager| manager.cluster().state()) {
         node_problems(&state, &mut response);
         task_problems(&state, &mut response);
@@ -229,17 +229,21 @@ fn manager_status(
         .filter(|node| node.role == Role::Manager)
         .map(|node| {
             let id = node.id.to_string();
-            // An earlier Raft member ID of the same node is ignored.
+            // Ignore any earlier Raft member ID of the same node.
             let member_id = node.raft.map(|member_id| rswarm_raft::RaftId(member_id.0));
             let voter = raft.voters.iter().find(|voter| Some(voter.id) == member_id);
             let missing = voter.and_then(|voter| missing(voter.id)).filter(|_| !response.quorum);
-            let as_written = matches!(node.status, NodeStatus::Ready | NodeStatus::Unknown);
+            let is_recorded_reachable = matches!(node.status, NodeStatus::Ready | NodeStatus::Unknown);
             pb::ManagerStatus {
                 hostname: node.hostname.clone(),
                 addr: node.addr.clone(),
                 leader: id == response.leader_id,
                 // With a quorum, use the reachability recorded by the leader; otherwise use this node's view.
-                reachable: if response.quorum { as_written } else { voter.is_some() && missing.is_none() },
+                reachable: if response.quorum {
+                    is_recorded_reachable
+                } else {
+                    voter.is_some() && missing.is_none()
+                },
                 voter: voter.is_some(),
                 missing_since_ms: missing.map_or(0, unix_millis_ago),
                 node_id: id,

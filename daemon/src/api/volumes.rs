@@ -93,7 +93,7 @@ pub async fn remove(host_services: &HostServices, request: pb::RemoveVolumeReque
     .await
 }
 
-/// Makes a snapshot of a volume.
+/// Creates a snapshot of a volume.
 pub async fn snapshot(host_services: &HostServices, request: pb::SnapshotVolumeRequest) -> Result<()> {
     host_path::ensure_responsive(&host_services.volumes.data_path(&request.name)?).await?;
     blocking(host_services, move |host_services| {

@@ -29,7 +29,7 @@ const DISK_SPACE_FACTOR: u64 = 4;
 const FREE_SPACE_DIVISOR: u64 = 10;
 const RESERVED_BYTES_MAX: u64 = 2 << 30;
 
-/// Keeps images on this machine while it is a manager.
+/// Replicates the images of services to this machine while it is a manager.
 pub struct ImageReplicator {
     images: Arc<Store>,
     registries: Arc<RegistrySettings>,
@@ -57,7 +57,7 @@ impl ImageReplicator {
         Self { images, registries, manager }
     }
 
-    /// Runs until `stop`.
+    /// Replicates images until `stop` is canceled.
     pub async fn run(self, stop: CancellationToken) {
         let manager = self.manager.clone();
         let services =

@@ -95,8 +95,10 @@ impl DownloadScheduler {
             let holders: Vec<NodeId> =
                 blob.holders.iter().filter(useful).take(SUGGESTED_MAX).copied().collect();
             // If every holder has already failed for this node, do not make the node wait for a holder.
-            let in_vain = holders.is_empty() && !blob.holders.is_empty();
-            if !in_vain && blob.active_downloads >= (DOWNLOADS_PER_HOLDER * blob.holders.len()).max(1) {
+            let all_holders_failed = holders.is_empty() && !blob.holders.is_empty();
+            if !all_holders_failed
+                && blob.active_downloads >= (DOWNLOADS_PER_HOLDER * blob.holders.len()).max(1)
+            {
                 at += 1;
                 continue;
             }
@@ -135,7 +137,7 @@ impl DownloadPermit {
             return;
         }
         self.is_relaying = true;
-        // At the end of the list, since nodes with the whole blob are better sources.
+        // Append the node last, since nodes with the whole blob are better sources.
         blob.holders.push_back(self.node);
         let undelivered = self.scheduler.grant_permits(&self.digest, blob);
         drop(blobs);

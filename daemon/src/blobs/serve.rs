@@ -45,7 +45,7 @@ pub struct Blobs {
 }
 
 impl Blobs {
-    /// Serves the blobs of this store.
+    /// Creates the service for the blobs in this image store.
     pub fn new(images: Arc<Store>, manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>) -> Self {
         let slots = |count| Arc::new(Semaphore::new(count));
         let (sent, watched) = (slots(UPLOADS_MAX), slots(PERMITS_MAX));

@@ -9,11 +9,11 @@ use std::path::PathBuf;
 /// A key, as the manual describes it.
 #[derive(Clone, Debug)]
 pub struct ConfigKey {
-    /// Its name in the file.
+    /// The key's name in the file.
     pub name: String,
     /// A TOML value in backticks, or a phrase.
     pub default: &'static str,
-    /// What it means, with code in backticks.
+    /// The key's description, with code in backticks.
     pub description: &'static str,
 }
 

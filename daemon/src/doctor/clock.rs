@@ -8,7 +8,7 @@ use rswarm_control::model::NodeCondition;
 use rswarm_control::problems::Kind;
 
 const CHECK_NAME: &str = "clock";
-/// The beginning of 2025, in milliseconds. A clock before that was never set.
+/// The start of 2025, in Unix milliseconds. A clock that shows an earlier time was never set.
 const PLAUSIBLE_FROM_MS: u64 = 1_735_689_600_000;
 
 pub(super) fn check() -> Check {

@@ -148,7 +148,7 @@ fn unchecked_conditions(member: &NodeFacts, found: &[Check]) -> Vec<Check> {
 }
 
 fn build_report(config: &Config, checks: Vec<Check>) -> pb::MachineChecks {
-    // An allowlist, because registry mirrors and the OTLP settings may contain passwords.
+    // Report only these settings, because registry mirrors and the OTLP settings may contain passwords.
     let Config {
         state_dir,
         run_dir,

@@ -318,7 +318,7 @@ impl RunningGateway {
         Ok(stream.write_all(&[process::STOP_MESSAGE])?)
     }
 
-    /// Takes the ports back, and leaves the stream open.
+    /// Takes the listeners back, and leaves the control connection open.
     async fn hand_over(mut self) -> Result<(Listeners, std::os::unix::net::UnixStream)> {
         self.stream.write_u32(0).await?;
         let stream = self.stream.into_std()?;

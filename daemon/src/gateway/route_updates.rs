@@ -12,13 +12,13 @@ use tokio::time::timeout;
 /// How long a table waits for the gateway. An unresponsive gateway must not block table updates to the overlay.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The agent's end.
+/// The sending half of the channel, held by the agent.
 pub struct RouteSender {
     routes: watch::Sender<Arc<Routes>>,
     applied: watch::Receiver<Arc<Routes>>,
 }
 
-/// The reconciler's end.
+/// The receiving half of the channel, held by the gateway reconciler.
 pub struct RouteReceiver {
     pub(super) routes: watch::Receiver<Arc<Routes>>,
     applied: watch::Sender<Arc<Routes>>,

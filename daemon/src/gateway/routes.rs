@@ -16,7 +16,7 @@ use std::net::Ipv4Addr;
 /// The services with routes, and the ports on which the gateway serves them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Routes {
-    /// The services.
+    /// The services that have routes.
     pub services: Vec<Service>,
     /// The gateway's ports. If a service publishes the same port, the service takes precedence.
     pub ports: BTreeSet<u16>,

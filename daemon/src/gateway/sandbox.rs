@@ -29,7 +29,7 @@ const ALLOWED_SYSCALLS: &str = "accept4 brk clock_getres clock_gettime clock_nan
     readv recvfrom recvmsg restart_syscall rseq rt_sigaction rt_sigprocmask rt_sigreturn sched_getaffinity sched_yield \
     sendmsg sendto set_robust_list setsockopt shutdown sigaltstack tgkill write writev";
 
-/// The flags of `clone` that make namespaces.
+/// The `clone` flags that create namespaces.
 const CLONE_NAMESPACES: u64 = 0x7e02_0000;
 const PROT_EXEC: u64 = 4;
 const AF_UNIX: u64 = 1;

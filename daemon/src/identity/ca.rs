@@ -26,7 +26,7 @@ pub struct RootCa {
 }
 
 impl RootCa {
-    /// The first root of a cluster. `cluster` is the cluster's id.
+    /// Generates a cluster's first root CA. `cluster` is the cluster's ID.
     pub fn generate(cluster: &str, now: SystemTime) -> Result<Self> {
         Self::with_common_name("rswarm root", cluster, now)
     }

@@ -36,7 +36,7 @@ impl From<&pb::Manager> for ManagerAddr {
 #[derive(Clone, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub struct Identity {
-    /// The format of this file.
+    /// The format version of this file.
     pub format: u32,
     pub node: String,
     pub cluster: String,
@@ -139,7 +139,7 @@ impl Identity {
         })
     }
 
-    /// Removes the file.
+    /// Removes the identity file.
     pub fn remove(dir: &Path) -> Result<()> {
         match fs::remove_file(dir.join(FILE)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

@@ -35,7 +35,7 @@ pub struct Credentials {
 impl Credentials {
     /// Credentials from a certificate, its root and its key, all in PEM.
     pub fn new(cert_pem: &str, ca_pem: &str, key_pem: &str) -> Result<Arc<Self>> {
-        let certified_key = ArcSwap::new(certified(cert_pem, key_pem, &[ca_pem])?);
+        let certified_key = ArcSwap::new(load_certified_key(cert_pem, key_pem, &[ca_pem])?);
         let trust = TrustStore::new(std::iter::once(ca_pem))?;
         Ok(Arc::new(Self { certified_key, trust }))
     }
@@ -46,7 +46,7 @@ impl Credentials {
         Ok(Arc::new(Self { certified_key, trust: TrustStore::new(identity.roots())? }))
     }
 
-    /// From now on presents the certificate and trusts the roots of this identity.
+    /// Switches to the certificate and trusted roots of this identity.
     pub fn replace(&self, identity: &Identity) -> Result<()> {
         let certified_key = certified_key_of(identity)?;
         self.trust.replace(identity.roots())?;
@@ -70,7 +70,7 @@ impl Credentials {
 fn certified_key_of(identity: &Identity) -> Result<Arc<CertifiedKey>> {
     let chain: Vec<&str> =
         identity.cross_pem.as_deref().into_iter().chain([identity.ca_pem.as_str()]).collect();
-    certified(&identity.cert_pem, &identity.key_pem, &chain)
+    load_certified_key(&identity.cert_pem, &identity.key_pem, &chain)
 }
 
 impl ResolvesServerCert for Credentials {
@@ -91,7 +91,7 @@ impl ResolvesClientCert for Credentials {
 
 /// A certificate with its key and full chain. The chain includes the root, so that a joining node can check the root
 /// against the digest in its join token.
-fn certified(cert_pem: &str, key_pem: &str, above: &[&str]) -> Result<Arc<CertifiedKey>> {
+fn load_certified_key(cert_pem: &str, key_pem: &str, above: &[&str]) -> Result<Arc<CertifiedKey>> {
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
         .map_err(|error| anyhow!("the node's key cannot be read: {error}"))?;
     let chain: Result<Vec<_>> =

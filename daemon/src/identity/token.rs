@@ -9,9 +9,9 @@ use std::fmt;
 use std::str::FromStr;
 
 const PREFIX: &str = "RSWTKN-1-";
-/// 256 bits in base 36.
+/// The length of a digest: 256 bits in base 36.
 const DIGEST_CHARS: usize = 50;
-/// 128 bits in base 36.
+/// The length of a secret: 128 bits in base 36.
 const SECRET_CHARS: usize = 25;
 
 /// A parsed join token.
@@ -19,7 +19,7 @@ const SECRET_CHARS: usize = 25;
 pub struct JoinToken {
     /// SHA-256 of the root certificate (DER) in base 36.
     pub digest: String,
-    /// The secret that the cluster compares.
+    /// The secret that authorizes the join.
     pub secret: String,
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// How expired certificates are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpiryPolicy {
-    /// They are rejected.
+    /// Expired certificates are rejected.
     Rejected,
     /// An expired certificate still identifies a node. The listener must restrict that node's permissions.
     Ignored,

@@ -289,7 +289,7 @@ pub struct Fsm {
 }
 
 impl Fsm {
-    /// An empty state, and the view of it.
+    /// Creates a state machine with an empty state, and a read-only view of that state.
     pub fn new() -> (Self, StateView) {
         let published = Arc::new(ArcSwap::from_pointee(State::default()));
         let (index, watch) = watch::channel(0);

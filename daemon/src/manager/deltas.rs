@@ -29,9 +29,9 @@ const CONCURRENT_PREPARES_MAX: usize = 8;
 #[derive(Default)]
 pub(super) struct PendingChanges {
     /// The log index at which all sessions were last woken.
-    all_woken: u64,
+    last_broadcast_index: u64,
     /// Whether there are sessions to wake.
-    is_owed: bool,
+    needs_wakeup: bool,
     /// Whether the sessions must be woken soon.
     is_urgent: bool,
     /// Nodes that are woken immediately, ahead of the others.
@@ -78,7 +78,7 @@ pub struct TableDelta {
 pub struct LatestState {
     /// The delta's sequence number.
     pub sequence: u64,
-    /// The state.
+    /// The cluster state.
     pub state: Arc<State>,
     /// Whether any port is published.
     pub is_published: bool,
@@ -154,7 +154,7 @@ impl DeltaPublisher {
         }
     }
 
-    /// Publishes deltas and wakes the affected sessions, while it is polled.
+    /// Publishes deltas and wakes the affected sessions until the future is dropped.
     pub async fn publish(&self, view: StateView, session_progress: &SessionProgress) {
         let mut watch = view.watch();
         let mut last = self.lock_deltas().latest.state.clone();
@@ -170,13 +170,13 @@ impl DeltaPublisher {
                 due.is_urgent = due.is_urgent || endpoints::removes_backends(&checked, &state);
                 due.urgent_nodes.extend(affected_nodes::fully_scheduled_nodes(&checked, &state));
                 checked = state.clone();
-            } else if !due.is_owed {
+            } else if !due.needs_wakeup {
                 if watch.changed().await.is_err() {
                     return;
                 }
                 continue;
             }
-            let is_urgent = due.is_urgent || self.lock_deltas().requested_index > due.all_woken;
+            let is_urgent = due.is_urgent || self.lock_deltas().requested_index > due.last_broadcast_index;
             let few = (1..=rate.lagging_max).contains(&due.urgent_nodes.len());
             tokio::select! {
                 biased;
@@ -186,7 +186,7 @@ impl DeltaPublisher {
                     }
                     session_progress.wake(&due.affected);
                     rate = DeltaRate::after_broadcast(due.size, session_progress.session_count());
-                    due = PendingChanges { all_woken: state.applied_index(), ..PendingChanges::default() };
+                    due = PendingChanges { last_broadcast_index: state.applied_index(), ..PendingChanges::default() };
                     last = state;
                 }
                 () = tokio::time::sleep_until(rate.next_targeted), if is_new && few && !is_urgent => {
@@ -251,7 +251,7 @@ impl DeltaPublisher {
             "publishing a table delta"
         );
         session_progress.announce_delta(state.applied_index(), &affected, is_change, &hurried);
-        due.is_owed = true;
+        due.needs_wakeup = true;
     }
 
     fn lock_deltas(&self) -> MutexGuard<'_, DeltaLog> {

@@ -50,7 +50,7 @@ const DELTA_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of reports in a message.
 const REPORTS_MAX: usize = 10_000;
 
-/// Reports that wait to be proposed: the latest of each task.
+/// The latest report of each task, waiting to be proposed.
 #[derive(Clone)]
 pub struct PendingReports {
     waiting: Arc<Mutex<BTreeMap<(rswarm_control::ids::TaskId, NodeId), Report>>>,
@@ -58,7 +58,7 @@ pub struct PendingReports {
 }
 
 impl PendingReports {
-    /// An empty collection.
+    /// Creates an empty report queue.
     pub fn new() -> Self {
         Self { waiting: Arc::default(), arrived: Arc::new(Notify::new()) }
     }
@@ -163,7 +163,7 @@ pub struct Dispatcher {
 }
 
 impl Dispatcher {
-    /// `manager` returns the manager that runs here now, if any.
+    /// Creates the service. `manager` returns the manager currently running on this node, if any.
     pub fn new(manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>) -> Self {
         Self { manager }
     }

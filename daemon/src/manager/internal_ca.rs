@@ -47,7 +47,7 @@ impl InternalRootCa {
         Ok(Self { cert_pem: cert.to_owned(), key_pem: key.to_owned() })
     }
 
-    /// A certificate for a host, followed by its key.
+    /// Issues a certificate for a host. Returns the certificate followed by its key, in PEM.
     pub fn issue(&self, host: &str) -> Result<String> {
         let root_key =
             KeyPair::from_pem(&self.key_pem).context("the key of the cluster's CA is not valid")?;

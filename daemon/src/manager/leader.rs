@@ -42,8 +42,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct HeartbeatMonitor {
     heartbeats: Mutex<Heartbeats>,
     wake: Notify,
-    /// Set when nodes have been rejected for lack of a quorum.
-    sent_away: AtomicBool,
+    /// Set when nodes have been redirected because this leader has no quorum.
+    has_redirected_nodes: AtomicBool,
 }
 
 impl HeartbeatMonitor {
@@ -55,7 +55,7 @@ impl HeartbeatMonitor {
         Self {
             heartbeats: Mutex::new(Heartbeats::new(since)),
             wake: Notify::new(),
-            sent_away: AtomicBool::new(false),
+            has_redirected_nodes: AtomicBool::new(false),
         }
     }
 
@@ -89,7 +89,7 @@ impl HeartbeatMonitor {
     /// Records that a node was redirected because this leader has no quorum. If the quorum returns, the node gets time
     /// to reconnect.
     pub fn record_redirect(&self) {
-        self.sent_away.store(true, Ordering::Relaxed);
+        self.has_redirected_nodes.store(true, Ordering::Relaxed);
     }
 
     /// Makes the leader check the state now.
@@ -136,7 +136,7 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
         }
         due = now;
         if leader_hint(&cluster.log().status()).is_some()
-            && heartbeats.sent_away.swap(false, Ordering::Relaxed)
+            && heartbeats.has_redirected_nodes.swap(false, Ordering::Relaxed)
         {
             tracing::info!("quorum restored; waiting for redirected nodes to reconnect");
             heartbeats.record_resume(now.after(RECONNECT_GRACE));
@@ -214,7 +214,7 @@ fn time_until(at: Timestamp, now: Timestamp) -> Duration {
 /// Reconciles Raft membership with the managers' roles, one change at a time, until `stop`.
 pub async fn reconcile_membership(cluster: Cluster, stop: CancellationToken) {
     let mut watch = cluster.view().watch();
-    // The attempts that have failed since the last change.
+    // The number of failed attempts since the last change.
     let mut failures = 0;
     loop {
         watch.mark_unchanged();

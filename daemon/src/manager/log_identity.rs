@@ -15,7 +15,7 @@ use std::path::Path;
 const MARKER_FILE: &str = "raft.seat";
 const OPENED_MARKER: &str = "begun";
 
-/// The error when the log of a member that was in use is missing.
+/// The error when a Raft log that was previously opened is missing.
 #[derive(Debug, thiserror::Error)]
 #[error("this manager's log in {0} is missing")]
 struct LogMissing(String);

@@ -31,7 +31,7 @@ pub struct ManagerList {
 }
 
 impl ManagerList {
-    /// The current list.
+    /// Builds the list from the cluster's current state.
     pub fn from_cluster(cluster: &Cluster) -> Self {
         let (state, status) = (cluster.state(), cluster.log().status());
         Self {
@@ -96,7 +96,7 @@ fn wall_ms() -> u64 {
         .map_or(0, |since| since.as_millis() as u64)
 }
 
-/// Keeps the list up to date while it is polled.
+/// Keeps the manager list up to date until the future is dropped.
 pub async fn keep_updated(cluster: Cluster, manager_list: watch::Sender<Arc<ManagerList>>) {
     let (mut status, mut index) = (cluster.log().watch(), cluster.view().watch());
     let mut before: Option<Arc<State>> = None;

@@ -26,7 +26,7 @@ use tower::Service;
 
 /// The gRPC method whose responses are encoded here.
 const SESSION_METHOD: &str = "/rswarm.v1.Dispatcher/Session";
-/// Field numbers: `ToNode.news` and `TableUpdate.parts`.
+/// Field numbers: `ToNode.update` and `TableUpdate.parts`.
 const UPDATE_FIELD: u32 = 7;
 const PARTS_FIELD: u32 = 3;
 /// Directory parts smaller than this are copied, which is cheaper than sending them as separate buffers.
@@ -154,7 +154,7 @@ fn encode_chunks(message: &pb::ToNode) -> Vec<Bytes> {
 fn length_prefix(length: usize) -> BytesMut {
     let mut prefix = BytesMut::with_capacity(PREFIX_LEN + length.min(COPY_THRESHOLD_BYTES));
     prefix.put_u8(0);
-    // All messages are far smaller: a leader's whole state takes a few megabytes.
+    // The length fits in a `u32`: even a leader's whole state takes only a few megabytes.
     prefix.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
     prefix
 }

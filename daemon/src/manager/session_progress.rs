@@ -47,7 +47,7 @@ struct Sessions {
 /// Signals a session to check the state again.
 #[derive(Default)]
 pub struct SessionWaker {
-    is_hurried: AtomicBool,
+    is_urgent: AtomicBool,
     notify: Notify,
 }
 
@@ -71,13 +71,13 @@ impl SessionWaker {
 
     /// Signals the session to check at once.
     pub fn wake_urgently(&self) {
-        self.is_hurried.store(true, Ordering::Relaxed);
+        self.is_urgent.store(true, Ordering::Relaxed);
         self.wake();
     }
 
     /// Whether the session has been signaled to check immediately. Resets the flag.
     pub fn take_urgent(&self) -> bool {
-        self.is_hurried.swap(false, Ordering::Relaxed)
+        self.is_urgent.swap(false, Ordering::Relaxed)
     }
 }
 
@@ -209,14 +209,14 @@ impl SessionProgress {
         self.lock().by_node.len()
     }
 
-    /// Announces a delta for the state at `index`. Affected nodes must check it; a table change affects all nodes.
-    /// Only `hurried` nodes are woken now; [`Self::wake`] wakes the rest.
+    /// Announces a delta for the state at `index`. Affected nodes must check it; a table change affects all nodes. Only
+    /// `urgent_nodes` are woken now; [`Self::wake`] wakes the rest.
     pub fn announce_delta(
         &self,
         index: u64,
         affected: &AffectedNodes,
         is_change: bool,
-        hurried: &BTreeSet<NodeId>,
+        urgent_nodes: &BTreeSet<NodeId>,
     ) {
         self.update_sessions(|sessions| {
             sessions.announced_index = index;
@@ -227,8 +227,8 @@ impl SessionProgress {
             for node in concerned {
                 sessions.update(node, |progress| progress.affected_index = index);
             }
-            for node in hurried {
-                sessions.update(*node, |progress| progress.wake.is_hurried.store(true, Ordering::Relaxed));
+            for node in urgent_nodes {
+                sessions.update(*node, |progress| progress.wake.is_urgent.store(true, Ordering::Relaxed));
                 sessions.wake(*node);
             }
         });

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 /// What has been sent to the node in this session.
 #[derive(Default)]
 pub struct SessionState {
-    /// The last delta sent.
+    /// The sequence number of the last delta sent.
     pub table_version: u64,
     /// The generation of the node's table.
     generation: u64,
@@ -34,7 +34,7 @@ pub struct SessionState {
     /// The trusted root certificates sent to the node.
     pub roots: Option<pb::Roots>,
     /// The manager list and node record from which `managers` and `roots` were derived.
-    pub as_of: Option<(Arc<ManagerList>, Arc<Node>)>,
+    pub derived_from: Option<(Arc<ManagerList>, Arc<Node>)>,
 }
 
 /// Tasks that will be told to stop once no node routes new connections to them.
@@ -49,7 +49,7 @@ struct DeferredStops {
 impl SessionState {
     /// Whether the lists of managers and root certificates were derived from these same records.
     pub fn is_derived_from(&self, manager_list: &Arc<ManagerList>, node: &Arc<Node>) -> bool {
-        self.as_of
+        self.derived_from
             .as_ref()
             .is_some_and(|(old, known)| Arc::ptr_eq(old, manager_list) && Arc::ptr_eq(known, node))
     }

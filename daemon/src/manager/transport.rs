@@ -106,7 +106,8 @@ pub struct RaftService {
 }
 
 impl RaftService {
-    /// `manager` returns the manager that runs here now, if any; `dialer` learns the addresses of the others.
+    /// Creates the service. `manager` returns the manager currently running on this node, if any. The addresses of
+    /// calling managers are recorded in `dialer`.
     pub fn new(manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>, dialer: Arc<Dialer>) -> Self {
         let log = Box::new(move || manager().map(|manager| manager.cluster().log().clone()));
         Self { log, dialer: Some(dialer) }

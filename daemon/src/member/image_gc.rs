@@ -25,7 +25,7 @@ const USER_IMAGE_AGE_MIN: Duration = Duration::from_secs(120);
 const DISK_FULL_REPORT_PERIOD: Duration = Duration::from_secs(60);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs until the member stops.
+/// Garbage collects images until the member stops.
 pub async fn run(member: Arc<Member>) {
     let watch = async {
         let (mut next_pass, mut reported) = (Instant::now(), None);

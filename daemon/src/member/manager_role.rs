@@ -56,7 +56,7 @@ impl Member {
             let order = orders.borrow_and_update().clone();
             match order {
                 agent::AssignedRole::None => {}
-                agent::AssignedRole::Be(list) => {
+                agent::AssignedRole::Assigned(list) => {
                     if let Err(error) = self.take_role(&list).await {
                         tracing::error!(error = format!("{error:#}"), "cannot switch to the assigned role");
                     }

@@ -18,7 +18,7 @@ const COLLECT_INTERVAL: Duration = Duration::from_secs(300);
 /// How long an unused upload is kept: a deployment or a plan may be about to reference it.
 const RETENTION: Duration = Duration::from_secs(3600);
 
-/// Runs until the member stops.
+/// Replicates and garbage collects uploads until the member stops.
 pub async fn replicate_uploads(member: Arc<Member>) {
     let work = async {
         let (mut results, mut collected) = (FetchResults::default(), Instant::now());

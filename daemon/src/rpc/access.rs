@@ -19,7 +19,7 @@ use tower::layer::{Layer, layer_fn};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub enum Peer {
-    /// A client on the unix socket, whose permissions control access to it.
+    /// A client on the Unix socket. The socket's file permissions control access.
     Local,
     /// A client in a container, on the container's own API socket. The kind of socket determines its permissions.
     Container { task: TaskId, socket: ApiSocket },
@@ -47,7 +47,7 @@ enum AllowedClients {
     RaftMember,
 }
 
-/// The clients for each call. Paths that end in `*` cover a whole service.
+/// The allowed clients for each gRPC path. Paths that end in `*` cover a whole service.
 const ACCESS_RULES: [(&str, AllowedClients); 17] = [
     ("/rswarm.v1.Agent/*", AllowedClients::Manager),
     ("/rswarm.v1.Blobs/*", AllowedClients::Node),

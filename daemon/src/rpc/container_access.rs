@@ -29,7 +29,7 @@ enum Viewer {
 
 /// Calls that read-only clients are allowed to make in addition to state reads.
 const READ_ONLY_CALLS: [&str; 11] = [
-    // Its handler allows only some queries.
+    // The handler for this call allows only some queries.
     "/rswarm.v1.Containers/Ask",
     "/rswarm.v1.Containers/ListContainers",
     "/rswarm.v1.Containers/TaskLogs",

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
-/// The protocol name of gRPC on the control port.
+/// The ALPN protocol ID of gRPC on the control port.
 pub const ALPN: &[u8] = b"h2";
 /// The timeout for the TCP connection and TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,7 +37,7 @@ pub enum Purpose {
     Blobs,
     /// Volumes that move to this node.
     Volumes,
-    /// New certificates.
+    /// Certificate requests.
     Certificates,
 }
 

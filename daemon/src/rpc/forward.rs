@@ -42,9 +42,9 @@ const LEADER_SERVICES: [&str; 4] =
 #[derive(Clone)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub enum Leader {
-    /// This manager leads.
+    /// This manager is the leader.
     Me,
-    /// Another manager leads.
+    /// Another manager is the leader.
     Other { node: String, channel: Channel },
 }
 
@@ -58,7 +58,7 @@ pub trait FindLeader: Send + Sync + 'static {
     fn leader(&self) -> BoxFuture<'_, Result<Leader, Status>>;
 
     /// Whether this node is a manager that can serve reads itself.
-    fn reads(&self) -> bool;
+    fn can_serve_reads(&self) -> bool;
 
     /// Connections to the other managers that this node knows, the leader first.
     fn managers(&self) -> Vec<Channel>;
@@ -67,13 +67,13 @@ pub trait FindLeader: Send + Sync + 'static {
     fn deduplicates_requests(&self) -> bool;
 
     /// Checks that all managers support this feature level.
-    fn admits(&self, level: u32) -> BoxFuture<'_, Result<(), Status>>;
+    fn check_feature_level(&self, level: u32) -> BoxFuture<'_, Result<(), Status>>;
 
     /// How long a call keeps looking for a leader after failing to reach one: an election, plus a margin.
-    fn search(&self) -> Duration;
+    fn leader_search_timeout(&self) -> Duration;
 
     /// Completes once a node other than `node` is the leader, or `node` has been unresponsive for too long.
-    fn replaced<'a>(&'a self, node: &'a str) -> BoxFuture<'a, ()>;
+    fn wait_for_leader_change<'a>(&'a self, node: &'a str) -> BoxFuture<'a, ()>;
 }
 
 /// How long to wait for the former leader's response after a new leader has taken over.
@@ -110,7 +110,7 @@ where
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         if let Some(Peer::Container { task, .. }) = request.extensions().get::<Peer>()
             && is_for_operators(request.uri().path())
-            && !self.finder.reads()
+            && !self.finder.can_serve_reads()
         {
             let (finder, task) = (self.finder.clone(), *task);
             return Box::pin(async move { Ok(from_worker::forward_for_task(&*finder, task, request).await) });
@@ -118,7 +118,7 @@ where
         let may_be_masked =
             is_open_to_workers(request.uri().path()) && request.headers().contains_key(MASKED);
         if !LEADER_SERVICES.iter().any(|service| request.uri().path().starts_with(service)) {
-            if may_be_masked && !self.finder.reads() {
+            if may_be_masked && !self.finder.can_serve_reads() {
                 let finder = self.finder.clone();
                 return Box::pin(async move {
                     Ok(from_worker::forward_to_managers(&*finder, &RetryableRequest::new(request)).await)
@@ -132,7 +132,7 @@ where
         }
         let read = is_read(request.uri().path());
         let may_be_stale = request.headers().contains_key(STALE);
-        if let Some(why) = match (read, self.finder.reads(), may_be_stale) {
+        if let Some(why) = match (read, self.finder.can_serve_reads(), may_be_stale) {
             // Serve the read locally; the leader only confirms the read index.
             (true, true, _) => return Box::pin(self.inner.call(request)),
             (true, false, true) => Some(NO_STATE_MESSAGE),
@@ -252,7 +252,7 @@ async fn forward_to_leader(
     loop {
         // A machine that loses power closes no connections, so stop waiting on a new leader or a timeout.
         let replaced = async {
-            finder.replaced(&node).await;
+            finder.wait_for_leader_change(&node).await;
             // The former leader may still respond, and this call cannot be retried.
             if !call.can_retry(finder, begun) {
                 tokio::time::sleep(FORMER_LEADER_GRACE).await;
@@ -268,7 +268,7 @@ async fn forward_to_leader(
             },
             () = replaced => "it is unresponsive".into(),
         };
-        let _ = tokio::time::timeout(RETRY_INTERVAL, finder.replaced(&node)).await;
+        let _ = tokio::time::timeout(RETRY_INTERVAL, finder.wait_for_leader_change(&node)).await;
         let next = finder.leader().await;
         if call.was_sent() && !call.can_retry(finder, begun) {
             let now = match &next {
@@ -283,7 +283,7 @@ async fn forward_to_leader(
         (node, channel) = match next {
             Err(status) => return ForwardResult::Lost(status),
             Ok(Leader::Me) => return ForwardResult::BecameLeader,
-            Ok(Leader::Other { .. }) if begun.elapsed() > finder.search() => {
+            Ok(Leader::Other { .. }) if begun.elapsed() > finder.leader_search_timeout() => {
                 return ForwardResult::Lost(Status::unavailable(format!(
                     "the leader is unreachable ({failed}), and no new one has been elected yet: more than half of the \
                      managers must be online and reach each other (see `rswarm status`)"
@@ -350,7 +350,9 @@ impl RetryableRequest {
 
     /// Whether a retry is safe, and there is still time for one.
     fn can_retry(&self, finder: &dyn FindLeader, begun: Instant) -> bool {
-        self.has_request_id && begun.elapsed() < finder.search() && finder.deduplicates_requests()
+        self.has_request_id
+            && begun.elapsed() < finder.leader_search_timeout()
+            && finder.deduplicates_requests()
     }
 }
 

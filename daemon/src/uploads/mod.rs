@@ -56,12 +56,12 @@ pub async fn blocking<T: Send + 'static>(
     Ok(crate::background::spawn_blocking(work).await.context("the upload store panicked")??)
 }
 
-/// The error that another node has sent.
+/// Converts a gRPC status from another node to an error.
 pub fn remote_error(status: Status) -> anyhow::Error {
     anyhow::anyhow!("{}", status.message())
 }
 
-/// The status for an error of this node.
+/// Converts a local error to a gRPC status.
 pub fn error_status(error: anyhow::Error) -> Status {
     Status::failed_precondition(format!("{error:#}"))
 }

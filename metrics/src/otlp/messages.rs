@@ -104,7 +104,7 @@ pub(super) struct Gauge {
 pub(super) struct Sum {
     #[prost(message, repeated, tag = "1")]
     pub(super) points: Vec<Point>,
-    /// 2 means cumulative.
+    /// The aggregation temporality; 2 means cumulative.
     #[prost(int32, tag = "2")]
     pub(super) temporality: i32,
     #[prost(bool, tag = "3")]

@@ -10,7 +10,7 @@ use crate::disk::DiskGauge;
 /// The storage backend for the files of a log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Media {
-    /// The measurements of the disk.
+    /// The disk's health metrics.
     pub(crate) gauge: DiskGauge,
     #[cfg(feature = "sim")]
     pub(crate) sim: crate::sim::Sim,

@@ -57,7 +57,7 @@ pub(crate) struct Dir {
     pub(crate) path: PathBuf,
     pub(crate) identity: Identity,
     pub(crate) key: Arc<MasterKey>,
-    /// The measurements of the disk that holds the directory.
+    /// The health metrics of the disk that holds the directory.
     pub(crate) gauge: DiskGauge,
     lock: Mutex<Option<File>>,
 }

@@ -195,7 +195,7 @@ fn aad(last: bool) -> [u8; 1] {
     [last.into()]
 }
 
-/// Interval of the attempts to write to a full disk.
+/// The retry interval for writes to a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The file to which a [`Writer`] writes.

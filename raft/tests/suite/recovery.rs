@@ -8,8 +8,8 @@ use super::journal::{FrozenJournal, Journal, member};
 use bytes::Bytes;
 use rswarm_raft::memory::Network;
 use rswarm_raft::{
-    ChangeError, ClusterEpoch, ClusterTag, Config, Log, MemberRole, OpenError, RaftId, Status, begin_with,
-    force_new_cluster, wipe,
+    ChangeError, ClusterEpoch, ClusterTag, Config, Log, MemberRole, OpenError, RaftId, Status,
+    create_from_backup, force_new_cluster, wipe,
 };
 
 /// The managers' directories, and the network between them.
@@ -222,7 +222,7 @@ async fn a_log_restored_from_a_backup_continues_and_accepts_new_members() {
         let config = config();
         let lines = lines.iter().map(|line| (INDEX, Bytes::from_static(line.as_bytes())));
         let state = Box::new(FrozenJournal(lines.collect()));
-        tokio::task::spawn_blocking(move || begin_with(&config, &member(1001), INDEX, state))
+        tokio::task::spawn_blocking(move || create_from_backup(&config, &member(1001), INDEX, state))
     };
     begin(&["a", "b"]).await.unwrap().unwrap();
     let again = begin(&["c"]).await.unwrap();

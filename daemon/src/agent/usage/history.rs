@@ -67,7 +67,7 @@ impl History {
     }
 
     /// Hands the samples over to the next daemon, if there are any.
-    pub fn leave(&self, sockets: &mut Sockets, now: Timestamp) {
+    pub fn hand_over(&self, sockets: &mut Sockets, now: Timestamp) {
         let left = self.lock_samples().to_handover(now);
         if left.hour.is_empty() {
             return;
@@ -250,10 +250,10 @@ mod tests {
     fn history_survives_a_daemon_restart() {
         let history = History::default();
         let (mut sockets, now) = (Sockets::new(), Timestamp(10_000_000));
-        history.leave(&mut sockets, now);
+        history.hand_over(&mut sockets, now);
         assert!(sockets.is_empty(), "nothing was measured yet");
         measured(&history, 0..100);
-        history.leave(&mut sockets, now);
+        history.hand_over(&mut sockets, now);
 
         let next = History::from_handover(&mut sockets, Timestamp(now.0 + 25_000));
         assert!(sockets.is_empty());

@@ -36,7 +36,7 @@ impl pb::volume_transfer_server::VolumeTransfer for TransferService {
         let source = TransferSource { volumes: self.0.clone(), open, target };
         let mut assignment = source.volumes.assignment.clone();
         let name = &source.open.name;
-        let assigned = assignment.wait_for(|it| source.is_target_of(it.volumes.get(name)).is_some());
+        let assigned = assignment.wait_for(|it| source.source_generation(it.volumes.get(name)).is_some());
         if !matches!(tokio::time::timeout(MAX_ASSIGNMENT_LAG, assigned).await, Ok(Ok(_))) {
             return Err(not_assigned_error());
         }
@@ -103,7 +103,10 @@ impl TransferSource {
     }
 
     /// The generation of this node's copy, if the managers are moving the volume to the calling node.
-    fn is_target_of(&self, volume: Option<&rswarm_control::volume_copies::AssignedVolume>) -> Option<u64> {
+    fn source_generation(
+        &self,
+        volume: Option<&rswarm_control::volume_copies::AssignedVolume>,
+    ) -> Option<u64> {
         let volume = volume.filter(|volume| volume.role == VolumeRole::Home)?;
         let transfer = volume.active_move.as_ref()?;
         ((transfer.peer, transfer.generation) == (self.target, self.open.generation))
@@ -116,7 +119,8 @@ impl TransferSource {
             (self.volumes.assignment.clone(), self.volumes.store.watch_retained());
         loop {
             changes.mark_unchanged();
-            let generation = self.is_target_of(assignment.borrow_and_update().volumes.get(&self.open.name));
+            let generation =
+                self.source_generation(assignment.borrow_and_update().volumes.get(&self.open.name));
             let generation = generation.ok_or_else(not_assigned_error)?;
             let copies = self.volumes.copies_of(&self.open.name).await.map_err(error_status)?;
             let copy = active_copy(&copies).filter(|copy| copy.generation == generation);

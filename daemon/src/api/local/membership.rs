@@ -40,7 +40,7 @@ pub(in crate::api) fn root_tokens(ca_pem: &str, tokens: &JoinTokens) -> Result<(
 
 /// Removes the files left by a failed `init` or `join`. Errors are only logged: the caller reports the original
 /// error, and the next attempt removes any remaining files.
-pub(in crate::api) fn forget(state_dir: &Path) {
+pub(in crate::api) fn clean_up_membership(state_dir: &Path) {
     if let Err(error) = remove_membership_files(state_dir) {
         tracing::warn!(error = format!("{error:#}"), "cannot clean up");
     }
@@ -107,7 +107,7 @@ pub(super) async fn bootstrap_cluster(manager: &Manager, changes: Vec<Change>) -
             match manager.cluster().commit(changes.clone(), now).await {
                 Ok(Some(_)) => return Ok(()),
                 Ok(None) => bail!("the new cluster's Raft log is not empty"),
-                // The first term has not begun yet.
+                // This manager has not become leader yet.
                 Err(manager::cluster::WriteError::Propose(_)) => {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
@@ -342,11 +342,11 @@ impl Local {
             uses_wan_timeouts: patient,
         };
         let started = Manager::start(location, connections.1.clone(), Some(me)).await;
-        let manager = started.inspect_err(|_| forget(&state_dir))?;
+        let manager = started.inspect_err(|_| clean_up_membership(&state_dir))?;
         let bootstrap = bootstrap_cluster(&manager, changes).await;
         if let Err(error) = bootstrap {
             manager.stop().await;
-            forget(&state_dir);
+            clean_up_membership(&state_dir);
             return Err(error);
         }
         failpoint::abort_if_armed("init.founded");
@@ -362,7 +362,7 @@ impl Local {
                 Err(error)
             }
         };
-        let member = begun.inspect_err(|_| forget(&state_dir))?;
+        let member = begun.inspect_err(|_| clean_up_membership(&state_dir))?;
         let response = pb::InitResponse {
             node_id: member.node.to_string(),
             cluster_id: cluster.to_string(),
@@ -455,7 +455,7 @@ impl Local {
             }
             Err(error) => Err(error),
         };
-        let member = begun.inspect_err(|_| forget(&state_dir)).with_context(|| {
+        let member = begun.inspect_err(|_| clean_up_membership(&state_dir)).with_context(|| {
             format!(
                 "this machine joined the cluster as node {}, but the node failed to start; remove it with \
                  `rswarm node rm --force {0}` on a manager, and join again",

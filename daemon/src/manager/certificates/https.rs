@@ -22,13 +22,13 @@ pub struct HttpsClient {
 }
 
 impl HttpsClient {
-    /// Trusts the system's root certificates.
+    /// Creates a client that trusts the system's root certificates.
     pub fn new() -> Result<Self> {
         Ok(Self { client: rswarm_https::HttpsClient::new()?, pause: Arc::default() })
     }
 
     /// The backoff that the CA requested in its last response, if any. The ACME library does not expose it.
-    pub fn pause(&self) -> Option<Duration> {
+    pub fn requested_backoff(&self) -> Option<Duration> {
         *self.pause.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

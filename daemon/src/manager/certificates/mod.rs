@@ -123,7 +123,7 @@ impl OrderManager {
         }
     }
 
-    /// Carries out the order for a host, and returns the host.
+    /// Runs the ACME order for a host, and returns the hostname.
     async fn run_order(&self, host: String) -> String {
         let state = self.cluster.state();
         let Some(issuer) = certificates::issuer_for_host(&state, &host) else { return host };
@@ -299,7 +299,7 @@ impl OrderManager {
         payload_text(&self.cluster.state(), id)
     }
 
-    /// The certificate that a host has now, with its key.
+    /// A host's current certificate, with its key.
     fn current_certificate(&self, host: &str) -> Option<String> {
         let state = self.cluster.state();
         let secret = state.content(state.certificate(host)?.secret?)?;

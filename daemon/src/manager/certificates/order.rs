@@ -33,7 +33,7 @@ pub async fn obtain_certificate(
             other => other,
         }
     };
-    obtained.await.map_err(|error| failure::order_error(&error, https.pause()))
+    obtained.await.map_err(|error| failure::order_error(&error, https.requested_backoff()))
 }
 
 async fn attempt_order(
@@ -99,7 +99,7 @@ async fn create_order(
     if let Some(replaced) = replaced {
         match account.new_order(&NewOrder::new(&names).replaces(replaced)).await {
             Ok(order) => return Ok(order),
-            Err(error) if https.pause().is_some() => return Err(error.into()),
+            Err(error) if https.requested_backoff().is_some() => return Err(error.into()),
             Err(error) => tracing::debug!(host, %error, "the CA rejected the order as a replacement"),
         }
     }

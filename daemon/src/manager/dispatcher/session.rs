@@ -83,24 +83,24 @@ impl Session {
                     !missed && *taken.borrow() < *generation && Instant::now() < *until
                 });
                 // An urgent change does not wait for the node to acknowledge the previous one.
-                let is_hurried = wake.take_urgent();
-                let may_follow = is_hurried || in_flight.is_none();
+                let is_urgent = wake.take_urgent();
+                let may_follow = is_urgent || in_flight.is_none();
                 let is_change = session_state.table_version < latest.sequence;
                 if missed || (is_change && may_follow) {
                     // An urgent change does not queue behind other nodes' changes either.
-                    let (permit, is_hurried) = tokio::select! {
+                    let (permit, is_urgent) = tokio::select! {
                         biased;
-                        () = std::future::ready(()), if is_hurried => (None, true),
+                        () = std::future::ready(()), if is_urgent => (None, true),
                         () = wake.wait_urgent() => (None, true),
                         permit = tables.acquire_prepare_permit() => (permit, false),
                     };
-                    // The state may have changed while waiting, and `hurried` may have consumed the signal
-                    // for it.
+                    // The state may have changed during the wait, and `wait_urgent` may have consumed the wakeup for
+                    // that change.
                     let (latest, deltas) = tables.deltas_since(session_state.table_version);
                     let missed = self.missed_delta.swap(false, Ordering::Relaxed) || missed;
                     let deltas = deltas.filter(|_| !missed);
                     let done = self
-                        .send_updates(&mut session_state, &latest, deltas, permit, (wake, is_hurried))
+                        .send_updates(&mut session_state, &latest, deltas, permit, (wake, is_urgent))
                         .await;
                     let Ok(sent) = done else { return };
                     in_flight = sent.map(|generation| (generation, Instant::now() + DELTA_ACK_TIMEOUT));
@@ -168,7 +168,7 @@ impl Session {
             }
             session_state.roots.clone_from(&manager_list.roots);
         }
-        session_state.as_of = Some((manager_list, node.clone()));
+        session_state.derived_from = Some((manager_list, node.clone()));
         Ok(())
     }
 
@@ -199,7 +199,7 @@ impl Session {
             }
             false => session_state.changed_table(latest, self.node).map(Down::Table),
         };
-        // The permit is released earlier if there is something to wait for below.
+        // Release the permit early if sending has to wait for task stops, payloads or a large table.
         let payloads = message
             .as_ref()
             .map_or_else(Vec::new, |message| payloads::required_payloads(message, state, self.node));
@@ -259,19 +259,19 @@ impl Session {
         &self,
         table: Option<Down>,
         index: u64,
-        (wake, is_hurried): (&SessionWaker, bool),
+        (wake, is_urgent): (&SessionWaker, bool),
     ) -> Result<(), ()> {
         let is_change = table.is_some();
         let permit = match &table {
-            Some(table) if !is_hurried && is_large(table) => {
-                let (permit, is_hurried) = tokio::select! {
+            Some(table) if !is_urgent && is_large(table) => {
+                let (permit, is_urgent) = tokio::select! {
                     biased;
                     permit = self.leadership.tables.acquire_permit() => (permit, false),
                     () = wake.wait_urgent() => (None, true),
                 };
-                // Restores the signal that `hurried` has consumed: it may have announced a change that is
-                // newer than this table.
-                if is_hurried {
+                // Restore the wakeup that `wait_urgent` consumed: it may have announced a change that is newer than
+                // this table.
+                if is_urgent {
                     wake.wake_urgently()
                 } else {
                     wake.wake()

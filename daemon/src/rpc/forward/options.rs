@@ -11,6 +11,6 @@ pub(super) async fn check(finder: &dyn FindLeader, call: &RetryableRequest) -> R
     let body = call.buffered.as_deref().unwrap_or_default();
     match request_level::required_level(call.head.uri.path(), body) {
         level::OLDEST => Ok(()),
-        needed => finder.admits(needed).await,
+        needed => finder.check_feature_level(needed).await,
     }
 }

@@ -57,7 +57,7 @@ fn finish(dir: &Path, number: u64, content: &[u8]) {
     std::fs::write(segment_path(dir, number), content).expect("the fuzzing directory should be writable");
 }
 
-/// Reads the log twice: the second time, nothing more is cut off, and the rest is unchanged.
+/// Recovers the log twice, and checks that the second recovery truncates nothing and gives the same result.
 pub(crate) fn recover_twice(dir: &Path) {
     let Ok((first, _)) = recover(dir, IDENTITY, &MasterKey::FUZZ) else { return };
     let indexes = || first.entries.iter().map(|entry| entry.log_id.index);

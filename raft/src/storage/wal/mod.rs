@@ -79,7 +79,7 @@ pub(crate) enum Op {
         vote: Vote,
         done: Completion,
     },
-    /// Stored for a faster restart; not synced.
+    /// Stores the commit index for a faster restart; not synced.
     Committed(Option<LogId>),
     /// Removes the entries after `after`.
     Truncate {

@@ -83,7 +83,7 @@ pub(super) fn recover(
     Ok((recovered, old))
 }
 
-/// The next index.
+/// The index that follows `id`.
 fn next_index(id: LogId) -> Result<u64, Malformed> {
     id.index.checked_add(1).ok_or(Malformed("log index overflow"))
 }

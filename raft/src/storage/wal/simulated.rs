@@ -8,7 +8,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use super::{Op, Writer, closed_error, reject};
 use crate::sim::{Disk, Sim};
 
-/// Interval of the checks for space on a full disk.
+/// How often a full disk is polled for space.
 const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The handle to the simulated writer. Closing it fails operations that are still queued.

@@ -15,7 +15,7 @@ use crate::disk::DiskGauge;
 
 pub(super) const SPARE_FILE: &str = "next.spare";
 
-/// Interval of the attempts to prepare a segment on a full disk.
+/// The retry interval for preallocating a segment on a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which a writer that waits for space checks whether the log is being closed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

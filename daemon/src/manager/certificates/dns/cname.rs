@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-/// The longest chain of aliases.
+/// The maximum length of a CNAME chain.
 const CHAIN_MAX: usize = 8;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -14,7 +14,7 @@ const PORT: u16 = 53;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay between two queries.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Larger than any response without EDNS.
+/// The receive buffer size, which exceeds any DNS response without EDNS.
 const RESPONSE_BYTES_MAX: usize = 1_024;
 
 /// Waits until all responding servers have the TXT records. Returns false if none responds: a firewall may allow
