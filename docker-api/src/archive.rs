@@ -123,7 +123,7 @@ fn path(call: &Call) -> Result<String, Failure> {
     }
 }
 
-/// The metadata of the first file in an archive that starts with `leading_bytes`. Returns `None` if more bytes are needed.
+/// The metadata of the first file in an archive that starts with `leading_bytes`; `None` if more bytes are needed.
 fn stat_first_entry(path: &str, leading_bytes: &[u8]) -> Option<Json> {
     let mut rest = leading_bytes;
     loop {
