@@ -99,11 +99,11 @@ pub fn default_network_warning(state: &State) -> Option<String> {
     })
 }
 
-/// How to give the default network another subnet.
+/// Advice on how to change the default network's subnet.
 pub(crate) const REPLACE_DEFAULT_HINT: &str = "move its services to another network or remove them, then run `rswarm network update --subnet auto default`";
 
-/// How to give a network another subnet.
-pub(crate) fn how_to_move(network: &Network) -> String {
+/// Returns advice on how to change a network's subnet.
+pub(crate) fn subnet_change_hint(network: &Network) -> String {
     match network.name == DEFAULT_NETWORK {
         true => REPLACE_DEFAULT_HINT.into(),
         false => "remove the network and create it again, with --subnet or after `rswarm update --default-addr-pool CIDR`".into(),
@@ -117,7 +117,7 @@ pub fn overlap_condition(network: &Network, route: Subnet, nodes: &str) -> NodeC
         "network {name} ({subnet}) overlaps the route {route} of {nodes}, so its containers cannot reach machines \
          with such addresses"
     );
-    NodeCondition::new(Kind::SubnetOverlap, message, how_to_move(network))
+    NodeCondition::new(Kind::SubnetOverlap, message, subnet_change_hint(network))
 }
 
 #[cfg(test)]

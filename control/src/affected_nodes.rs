@@ -94,7 +94,7 @@ pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
     if !before.shares_nodes_with(after) || !before.service_map().ptr_eq(after.service_map()) {
         nodes.extend(moves.flatten());
     }
-    // Nodes pull images with credentials, and their gateways have certificates.
+    // Registry credentials and gateway certificates can affect any node.
     let of_nodes = |state: &State| {
         let certificates =
             state.contents_by_kind(ContentKind::Secret).filter(|content| content.is_certificate());

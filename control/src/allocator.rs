@@ -85,7 +85,7 @@ fn allocate_addresses(
     Ok(addresses)
 }
 
-/// The error message for a static address that is already in use, if it is.
+/// Returns an error message if the static address is already in use.
 fn address_in_use_error(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<String> {
     match state.address_owner(network, address)? {
         Owner::Gateway(_) => None,

@@ -15,7 +15,7 @@ const WRITE_ACCESS_IMAGES: [&str; 6] = [
     "watchtower",
 ];
 
-/// A warning that a service runs such an application without the role that it needs.
+/// A warning that a service runs one of [`WRITE_ACCESS_IMAGES`] without the API role that it needs.
 pub(crate) fn missing_role_warning(state: &State, service: ServiceId) -> Option<String> {
     let spec = &state.service(service)?.spec;
     let is_stuck = |container: &&ContainerSpec| {

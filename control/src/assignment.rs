@@ -107,7 +107,7 @@ pub struct AssignedTask {
 }
 
 impl<'a> Placeholders<'a> {
-    /// The values for `task` on the node with this id and hostname.
+    /// The placeholder values for `task` on the node with this ID and hostname.
     pub fn new(task: &'a AssignedTask, node_id: &'a str, hostname: &'a str) -> Self {
         Self::from_parts((task.service, &task.service_name), (task.slot, task.id), (node_id, hostname))
     }
@@ -223,7 +223,7 @@ impl Assignment {
     /// Updates this to the current assignment of `node`, and returns the difference. Allocates nothing for
     /// unchanged parts.
     pub fn update(&mut self, state: &State, node: NodeId) -> AssignmentDelta {
-        // Sorted by id.
+        // The tasks are sorted by ID.
         let tasks: Vec<&Arc<Task>> = state.tasks_on(node).collect();
         let live = tasks.iter().filter(|task| task.is_live());
         let of_tasks = live.flat_map(|task| task.addresses.iter().map(|(network, _)| *network));

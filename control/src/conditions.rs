@@ -31,7 +31,7 @@ impl NodeCondition {
         Kind::of(&self.kind).unwrap_or(Kind::Host)
     }
 
-    /// Whether both describe the same problem, regardless of when they were recorded.
+    /// Whether two conditions describe the same problem, regardless of when they were recorded.
     pub fn is_same(&self, other: &Self) -> bool {
         (&self.kind, &self.message, self.peer) == (&other.kind, &other.message, other.peer)
     }

@@ -36,7 +36,7 @@ pub struct ControlLoop {
     /// Maximum number of slots that a pass adds or removes, not counting services that only need a few.
     slots_per_pass: usize,
     unchanged_services: UnchangedServices,
-    memory: Caches,
+    caches: Caches,
 }
 
 impl Default for ControlLoop {
@@ -44,7 +44,7 @@ impl Default for ControlLoop {
         Self {
             slots_per_pass: SLOTS_PER_PASS_MAX,
             unchanged_services: UnchangedServices::default(),
-            memory: Caches::default(),
+            caches: Caches::default(),
         }
     }
 }
@@ -54,7 +54,7 @@ impl ControlLoop {
     #[cfg(test)]
     pub(crate) fn without_skipping() -> Self {
         let mut this = Self::default();
-        *this.memory.get_or_default() = SlotCache::without_skipping();
+        *this.caches.get_or_default() = SlotCache::without_skipping();
         this
     }
 
@@ -73,11 +73,11 @@ impl ControlLoop {
     /// See [`tick`].
     pub fn reconcile(&mut self, state: &State, heartbeats: &Heartbeats, now: Timestamp) -> Plan {
         let mut builder = PlanBuilder::new(state, now);
-        builder.memory = std::mem::take(&mut self.memory);
-        *builder.memory.get_or_default() = PassBudget::default();
+        builder.caches = std::mem::take(&mut self.caches);
+        *builder.caches.get_or_default() = PassBudget::default();
         self.build_plan(&mut builder, heartbeats);
-        self.memory = std::mem::take(&mut builder.memory);
-        self.memory
+        self.caches = std::mem::take(&mut builder.caches);
+        self.caches
             .get_or_default::<SlotCache>()
             .retain_services(|service| !state.task_map(service).is_empty());
         builder.finish()
@@ -89,7 +89,7 @@ impl ControlLoop {
         }
         correct_clock(builder);
         raise_level(builder);
-        liveness::watch(builder, heartbeats);
+        liveness::update_node_statuses(builder, heartbeats);
         builder.reachable_nodes = heartbeats.reachable_nodes(builder.state(), builder.now);
         root_ca::advance_rotation(builder);
         reaper::finalize_abandoned_tasks(builder);
@@ -98,7 +98,7 @@ impl ControlLoop {
         orchestrator::start(builder);
         rollout::activate_pending_specs(builder);
         self.unchanged_services.invalidate(builder.state(), builder.now);
-        *builder.memory.get_or_default() = self.distribute_budget(builder);
+        *builder.caches.get_or_default() = self.distribute_budget(builder);
         let mut reconciled = Vec::new();
         for service in builder.state().service_ids() {
             if let Some(wake_at) = self.unchanged_services.cached_wakeup(builder.state(), service) {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub struct ServiceProgress {
     /// Desired number of tasks; for a job, of completions.
     pub replicas: u32,
-    /// Whether it is a job.
+    /// Whether the service is a job.
     pub is_job: bool,
     /// Number of completed slots, for a job or another service that [can complete](Service::may_complete).
     pub completed: u32,
@@ -202,7 +202,7 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
         }
     };
     let expired = service.expired_at.is_some() && !reached;
-    // A job continues with its other slots after giving up one.
+    // A job continues with its other slots after one slot has exhausted its restart policy.
     let given_up = given_up.filter(|_| {
         let over = |tasks: &Vec<Arc<Task>>| is_done(tasks) || will_not_restart(service, tasks);
         !progress.is_job || slots.len() >= progress.replicas as usize && slots.values().all(over)

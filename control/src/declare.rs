@@ -84,7 +84,7 @@ macro_rules! declare {
         $(#[$meta])*
         pub enum $name { $($(#[$doc])* $variant $(($inner))? $({ $($(#[$field_doc])* $field: $type),+ })?,)+ }
 
-        with_words! { $name { $($($variant = $word,)?)+ } }
+        impl_variant_names! { $name { $($($variant = $word,)?)+ } }
 
         impl $crate::field::Field for $name {
             fn needs(&self) -> u32 {

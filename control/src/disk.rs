@@ -7,7 +7,7 @@ const GC_MARGIN_PERCENT: u64 = 5;
 const DEFAULT_GC_PERCENT: u8 = 85;
 const DEFAULT_PRESSURE_PERCENT: u8 = 95;
 /// With the default threshold, a disk with this much free space is not under pressure, however large it is.
-const PLENTY_BYTES: u64 = 5 << 30;
+const SUFFICIENT_FREE_BYTES: u64 = 5 << 30;
 
 /// The usage of a file system. As in `df`, space that is reserved for root is neither used nor available.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,8 +66,11 @@ impl Thresholds {
     pub fn detect_pressure(self, usage: DiskUsage, was_under_pressure: bool) -> Option<DiskPressure> {
         let threshold = Some(u64::from(self.pressure_percent())).filter(|percent| *percent < 100)?;
         let (threshold, plenty) = match was_under_pressure {
-            true => (threshold.saturating_sub(HYSTERESIS_PERCENT).max(1), PLENTY_BYTES + PLENTY_BYTES / 10),
-            false => (threshold, PLENTY_BYTES),
+            true => (
+                threshold.saturating_sub(HYSTERESIS_PERCENT).max(1),
+                SUFFICIENT_FREE_BYTES + SUFFICIENT_FREE_BYTES / 10,
+            ),
+            false => (threshold, SUFFICIENT_FREE_BYTES),
         };
         let has_plenty = self.pressure.is_none() && usage.available_bytes >= plenty;
         if usage.space_percent() >= threshold && !has_plenty {

@@ -12,7 +12,7 @@ pub struct RemainingTask {
     pub task: TaskId,
     /// The task's name: `web.1`.
     pub name: String,
-    /// Why it is still there.
+    /// Why the task is still on the node.
     pub message: String,
 }
 

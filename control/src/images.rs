@@ -43,9 +43,9 @@ pub enum RegistryResponse {
         /// The registry or mirror that responded.
         host: String,
     },
-    /// The registry has no such image; with its message.
+    /// The registry has no such image. Contains the registry's error message.
     Lacks(String),
-    /// The registry did not respond, or denied access; with the reason.
+    /// The registry did not respond, or denied access. Contains the reason.
     None(String),
 }
 
@@ -58,7 +58,7 @@ pub struct LocalImage {
     pub image: PinnedImage,
     /// Whether the command was run on this manager.
     pub is_request_origin: bool,
-    /// Whether a user tagged it there (by pull, build or tag), as opposed to it being pulled for a service.
+    /// Whether a user pulled, built or tagged the image on this manager, rather than it being pulled for a service.
     pub by_hand: bool,
 }
 
@@ -141,7 +141,7 @@ pub struct RetainedImage {
     pub last_requested_at: Option<Timestamp>,
     /// Whether this is the image most recently requested under this name.
     pub is_newest: bool,
-    /// The names of the services.
+    /// The names of the services that reference the image.
     pub services: BTreeSet<String>,
 }
 

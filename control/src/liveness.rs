@@ -5,7 +5,7 @@
 
 use crate::ids::NodeId;
 use crate::model::{Node, NodeStatus, Observed};
-use crate::plan::{HoldReason, HoldSubject, PlanBuilder, ReachableNodes};
+use crate::plan::{PlanBuilder, ReachableNodes, WaitReason, WaitSubject};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
@@ -65,7 +65,7 @@ struct LastHeartbeat {
 }
 
 impl Heartbeats {
-    /// No heartbeats yet, for a leader whose term began at `since`. Timeouts are measured from then.
+    /// Creates an empty record for a leader whose term began at `since`. Timeouts are measured from that time.
     pub fn new(since: Timestamp) -> Self {
         Self { tracking_since: since, leader_node: None, nodes: BTreeMap::new() }
     }
@@ -169,7 +169,7 @@ impl Heartbeats {
 pub struct ReschedulingPause {
     /// Number of unresponsive nodes.
     pub unresponsive_nodes: usize,
-    /// Number of all nodes.
+    /// The total number of nodes.
     pub nodes: usize,
     /// If enough nodes have reconnected, the deadline for the remaining nodes to reconnect.
     pub until: Option<Timestamp>,
@@ -228,14 +228,14 @@ fn rescheduling_pause_if(
     Some(ReschedulingPause { unresponsive_nodes: silent, nodes, until })
 }
 
-pub(crate) fn watch(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
+pub(crate) fn update_node_statuses(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
     let rescheduling_pause = rescheduling_pause(builder.state(), heartbeats, builder.now);
     let nodes: Vec<_> = builder.state().nodes().cloned().collect();
     for node in nodes {
         let (status, due) = evaluate_status(&node, heartbeats, builder.now, rescheduling_pause);
         match due {
             Some(due) if node.status == NodeStatus::Suspect => {
-                builder.defer_until(HoldSubject::Node(node.id), due, HoldReason::HeartbeatTimeout);
+                builder.defer_until(WaitSubject::Node(node.id), due, WaitReason::HeartbeatTimeout);
             }
             Some(due) => builder.wake_at(due),
             None => {}

@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub enum ObjectRef {
     /// A task.
     Task(TaskId),
-    /// A service.
+    /// Like [`find_network`], but searches only `networks`.
     Service(ServiceId),
     /// A node.
     Node(NodeId),

@@ -24,8 +24,8 @@ pub struct Plan {
 /// earlier steps, and the plan has the same effect on every manager.
 pub(crate) struct PlanBuilder {
     pub(crate) now: Timestamp,
-    /// The caches of the parts of the control loop.
-    pub(crate) memory: Caches,
+    /// The caches that the control loop keeps between passes.
+    pub(crate) caches: Caches,
     /// Which nodes have sent the leader a heartbeat.
     pub(crate) reachable_nodes: ReachableNodes,
     transaction: Transaction,
@@ -37,7 +37,7 @@ impl PlanBuilder {
     pub(crate) fn new(state: &State, now: Timestamp) -> Self {
         Self {
             now,
-            memory: Caches::default(),
+            caches: Caches::default(),
             reachable_nodes: ReachableNodes::All,
             transaction: Transaction::new(state.clone(), state.applied_index() + 1, now),
             plan: Plan::default(),
@@ -51,7 +51,7 @@ impl PlanBuilder {
 
     /// Returns the cache of type `M`, and the state with the plan's changes so far applied.
     pub(crate) fn cache_and_state<M: Any + Default + Send>(&mut self) -> (&mut M, &State) {
-        (self.memory.get_or_default(), &self.transaction.state)
+        (self.caches.get_or_default(), &self.transaction.state)
     }
 
     pub(crate) fn propose(&mut self, change: Change) {
@@ -84,7 +84,7 @@ impl PlanBuilder {
     }
 
     /// Requests another pass at `until`, and records that `subject` is waiting until then.
-    pub(crate) fn defer_until(&mut self, subject: HoldSubject, until: Timestamp, why: HoldReason) {
+    pub(crate) fn defer_until(&mut self, subject: WaitSubject, until: Timestamp, why: WaitReason) {
         self.wake_at(until);
         let hold = RecordedWait { subject, until: Some(until), reason: why };
         if !self.waits.contains(&hold) {
@@ -93,7 +93,7 @@ impl PlanBuilder {
     }
 
     /// Records an object that waits for something other than time.
-    pub(crate) fn record_wait(&mut self, subject: HoldSubject, why: HoldReason) {
+    pub(crate) fn record_wait(&mut self, subject: WaitSubject, why: WaitReason) {
         let hold = RecordedWait { subject, until: None, reason: why };
         if !self.waits.contains(&hold) {
             self.waits.push(hold);
@@ -188,15 +188,15 @@ impl fmt::Debug for Caches {
 /// A decision to wait, with its reason, which [`explain`](crate::explain) shows to users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordedWait {
-    pub(crate) subject: HoldSubject,
+    pub(crate) subject: WaitSubject,
     /// The latest time at which the decision is reevaluated.
     pub(crate) until: Option<Timestamp>,
-    pub(crate) reason: HoldReason,
+    pub(crate) reason: WaitReason,
 }
 
 /// The object that waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum HoldSubject {
+pub(crate) enum WaitSubject {
     Node(NodeId),
     Service(ServiceId),
     Slot(ServiceId, Slot),
@@ -204,7 +204,7 @@ pub(crate) enum HoldSubject {
 
 /// The reason for waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum HoldReason {
+pub(crate) enum WaitReason {
     /// The delay before another attempt.
     Restart,
     /// The update delay between one new task and the next slot.

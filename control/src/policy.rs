@@ -18,9 +18,9 @@ pub fn is_closed(is_isolated: bool, allow: &[Allow]) -> bool {
 pub enum PolicyDecision {
     /// No rule applies.
     Open,
-    /// This entry of the allow list permits it.
+    /// This allow list entry permits the connection.
     Allowed(Allow),
-    /// The network is isolated or the service has an allow list, and no entry permits it.
+    /// The network is isolated or the service has an allow list, and no entry permits the connection.
     Missing {
         /// Whether the network is isolated.
         isolated: bool,

@@ -8,7 +8,7 @@ use crate::level;
 use crate::lookup::find_service;
 use crate::model::{Availability, Mode, NodeStatus, Observed, Rebalance, Service, Task};
 use crate::orchestrator::{self, AUTO_ROLLBACK_AUTHOR};
-use crate::plan::{HoldReason, HoldSubject, PlanBuilder};
+use crate::plan::{PlanBuilder, WaitReason, WaitSubject};
 use crate::rejection::Rejection;
 use crate::scheduler::{NodeSet, movable_tasks};
 use crate::state::{Change, RequestResult, State};
@@ -53,7 +53,7 @@ pub(crate) fn admit(
         }
     };
     let mut node_set = NodeSet::new(state, now, None);
-    if services.iter().all(|service| next(&mut node_set, state, service, 1).is_empty()) {
+    if services.iter().all(|service| select_moves(&mut node_set, state, service, 1).is_empty()) {
         return Ok((Vec::new(), RequestResult::Done));
     }
     // Moving one service's tasks can make it worthwhile to move another service's tasks.
@@ -93,7 +93,12 @@ fn max_moves(state: &State, service: &Service) -> u32 {
 /// Selects up to `width` tasks that would be better placed on another node, each with the reason. Tasks are examined in
 /// the order in which they will be scheduled. If `width` is above one, each selected move is applied to `node_set`,
 /// with the task's old resources still reserved until it stops. Each task therefore lands on the node chosen for it.
-fn next(node_set: &mut NodeSet, state: &State, service: &Service, width: usize) -> BTreeMap<TaskId, String> {
+fn select_moves(
+    node_set: &mut NodeSet,
+    state: &State,
+    service: &Service,
+    width: usize,
+) -> BTreeMap<TaskId, String> {
     let mut moves = BTreeMap::new();
     let mut filled = BTreeSet::new();
     // Tasks with the same spec on the same node have the same result.
@@ -146,7 +151,7 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
                 false => moves = true,
             }
         } else if !is_updating(&service) && !rebalance.gentle {
-            // During an update, the rebalance waits until that is complete.
+            // The rebalance waits until the service's update is complete.
             idle.push((service.id, rebalance.since));
         }
     }
@@ -166,7 +171,7 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
         let width = width.min(rebalance.left);
         // Reuse the node set for all services, because only the last service evaluated modifies it.
         let node_set = node_set.get_or_insert_with(|| NodeSet::new(builder.state(), builder.now, None));
-        let moving = next(node_set, builder.state(), &service, width as usize);
+        let moving = select_moves(node_set, builder.state(), &service, width as usize);
         if moving.is_empty() {
             match rebalance.gentle {
                 true => changes.push((service.id, rebalance.since, None)),
@@ -248,7 +253,7 @@ fn is_ready_for_moves(builder: &mut PlanBuilder, service: &Service, rebalance: &
         .filter(|due| *due > builder.now);
     match due.filter(|_| !rebalance.moving.is_empty()) {
         Some(due) => {
-            builder.defer_until(HoldSubject::Service(service.id), due, HoldReason::UpdateDelay);
+            builder.defer_until(WaitSubject::Service(service.id), due, WaitReason::UpdateDelay);
             false
         }
         None => true,
@@ -279,7 +284,7 @@ fn rebalance_on_node_return(builder: &mut PlanBuilder) {
         blocking_reason(builder.state(), service).is_none() && service.rebalance.is_none()
     };
     for service in builder.state().services().filter(may).cloned().collect::<Vec<_>>() {
-        if next(&mut node_set, builder.state(), &service, 1).is_empty() {
+        if select_moves(&mut node_set, builder.state(), &service, 1).is_empty() {
             continue;
         }
         let (since, author) = (builder.now, AUTO_ROLLBACK_AUTHOR.to_owned());

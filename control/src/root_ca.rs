@@ -24,7 +24,7 @@ const SUPERSEDED_ROOTS_MAX: usize = 4;
 /// A new root certificate to replace the cluster's current root. Its key and join tokens are random.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NextRoot {
-    /// The root that it replaces.
+    /// The root certificate being replaced.
     pub replaced_root: String,
     /// The certificate.
     pub cert_pem: String,

@@ -56,7 +56,7 @@ impl UnchangedServices {
                 self.services.remove(&task.service);
             }
         }
-        // A removed service is not looked at again, and would stay in memory.
+        // Evict removed services, which are never visited again and would otherwise stay in memory.
         for change in self.last_services.diff(state.service_map()) {
             if let DiffItem::Remove(service, _) = change {
                 self.services.remove(service);

@@ -40,14 +40,14 @@ pub enum VolumeRole {
     Independent,
 }
 
-/// One end of a move.
+/// A volume move, as seen by its source or target node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AssignedMove {
     /// The generation of the next copy.
     pub generation: u64,
     /// The node at the other end.
     pub peer: NodeId,
-    /// Its address.
+    /// The peer's address.
     pub peer_addr: String,
     /// Whether the tasks are stopped for the final sync.
     pub is_finalizing: bool,

@@ -1,18 +1,18 @@
 //! Enums whose variants each have a stable string name, for users and other programs.
 
 /// Declares an enum whose variants each have a stable string name.
-macro_rules! message {
+macro_rules! named_enum {
     ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal,)* }) => {
         $(#[$meta])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum $name { $($(#[$doc])* $variant,)* }
 
-        with_words! { $name { $($variant = $word,)* } }
+        impl_variant_names! { $name { $($variant = $word,)* } }
     };
 }
 
 /// Implements the string conversions of an enum, if its variants have names.
-macro_rules! with_words {
+macro_rules! impl_variant_names {
     ($name:ident {}) => {};
     ($name:ident { $($variant:ident = $word:literal,)* }) => {
         impl $name {

@@ -107,7 +107,7 @@ pub enum Observation {
     Preparing(String),
     /// The task can be started.
     Prepared,
-    /// The task cannot be prepared; with the reason.
+    /// The task cannot be prepared. Contains the reason.
     Unpreparable(String),
     /// The task was started, and its health check has not succeeded yet.
     Starting { pid: u32 },
@@ -115,13 +115,13 @@ pub enum Observation {
     StartupProbeFailed(String),
     /// The health check succeeded.
     Healthy,
-    /// The health check has reached its failure threshold; with its last output.
+    /// The health check has reached its failure threshold. Contains its last output.
     Unhealthy(String),
     /// As `Unhealthy`, but the container keeps running and may recover.
     Degraded(String),
     /// The readiness probe permits connections.
     Ready,
-    /// The readiness probe has reached its failure threshold; with its last output.
+    /// The readiness probe has reached its failure threshold. Contains its last output.
     Unready(String),
     /// The task is running.
     Running { pid: u32 },
@@ -129,7 +129,7 @@ pub enum Observation {
     Warning(String),
     /// The task runs with the new limits and files.
     UpdatedInPlace,
-    /// The task keeps some of its old limits or files; with the reason.
+    /// The task keeps some of its old limits or files. Contains the reason.
     UpdateRejected(String),
     /// The task has exited, or could not be started.
     Ended {
@@ -277,7 +277,13 @@ impl Worker {
         }
         let has_ended = self.local_tasks.get(&task).is_none_or(|held| held.observed_state.is_terminal());
         if let Some(assigned) = self.assigned_tasks.as_ref().filter(|_| has_ended) {
-            volume_exclusion::next(self.node, self.lease, assigned, &mut self.local_tasks, &mut effects);
+            volume_exclusion::start_waiting_tasks(
+                self.node,
+                self.lease,
+                assigned,
+                &mut self.local_tasks,
+                &mut effects,
+            );
         }
         if let Some(shutdown) = self.shutdown.as_ref().filter(|_| has_ended) {
             shutdown.evict_stoppable(self.node, &mut self.local_tasks, &mut effects);

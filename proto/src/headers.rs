@@ -8,7 +8,7 @@ use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 /// without an id gets one from the first manager.
 pub const REQUEST_ID: &str = "rswarm-request-id";
 
-/// A value of [`REQUEST_ID`] from random bytes.
+/// Builds a [`REQUEST_ID`] header value from random bytes.
 pub fn request_id(random: [u8; 16]) -> MetadataValue<Ascii> {
     let id = RequestId(u128::from_be_bytes(random)).to_string();
     MetadataValue::try_from(id).expect("digits are ASCII")

@@ -15,7 +15,7 @@ pub fn parse(file: &str) -> Result<BTreeMap<String, String>, String> {
     parse_users(file.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')))
 }
 
-/// The hashes by user. Errors never quote a hash, because it may be a plaintext password.
+/// Parses entries into password hashes by user. Errors never quote a hash, because it may be a plaintext password.
 pub(crate) fn parse_users<'a>(
     entries: impl Iterator<Item = &'a str>,
 ) -> Result<BTreeMap<String, String>, String> {

@@ -7,9 +7,9 @@ use std::net::{IpAddr, Ipv4Addr};
 /// The parts of a request that decide its route.
 #[derive(Clone, Copy)]
 pub struct Request<'a> {
-    /// Whether it arrived on the TLS port.
+    /// Whether the request arrived on the TLS port.
     pub is_tls: bool,
-    /// The [normalized](address::host) host.
+    /// The [normalized](address::parse_host) host.
     pub host: &'a str,
     /// The [normalized](address::path) path.
     pub path: &'a str,

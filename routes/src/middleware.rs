@@ -22,7 +22,7 @@ pub enum Middleware {
     AllowedHosts(Vec<String>),
     /// Limits the rate of requests.
     RateLimit {
-        /// The burst, and the clients that share it.
+        /// The burst size, and how clients are grouped.
         limit: Limit,
         /// The average time between two requests.
         interval: Duration,
@@ -48,7 +48,7 @@ pub enum Middleware {
     Compress,
     /// Responds with a maintenance page.
     Maintenance(Maintenance),
-    /// Responds with this status, without a task.
+    /// Responds with this status instead of forwarding the request to a task.
     Respond(u16),
     /// Rejects every request, because a setting that may protect the route cannot be applied. Holds the reason.
     Blocked(String),
@@ -91,7 +91,7 @@ pub struct ForwardAuth {
 /// The clients that may use a route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IpAllowList {
-    /// Their addresses.
+    /// The allowed address ranges.
     pub ranges: Vec<AddressBlock>,
     /// How the client address to check is determined.
     pub strategy: IpStrategy,
@@ -128,7 +128,7 @@ pub struct Limit {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ClientKey {
-    /// An address.
+    /// The client's IP address.
     Ip(IpStrategy),
     /// The value of this header.
     Header(String),

@@ -30,7 +30,7 @@ pub struct LabelRouter {
     pub name: String,
     /// The router's full rule, if hosts and paths alone do not express it.
     pub condition: Option<Matcher>,
-    /// The text of that rule.
+    /// The source text of `condition`.
     pub condition_text: String,
     /// The priority in its labels; 0 for the default.
     pub priority: i64,
@@ -64,7 +64,7 @@ pub enum EntryPoints {
 pub struct Target {
     /// The port in the containers; 0 if it is not known.
     pub port: u16,
-    /// The protocol there.
+    /// The protocol that tasks speak on the port.
     pub protocol: Protocol,
     /// Whether the client's `Host` header is passed on to the task.
     pub keeps_host: bool,
@@ -164,7 +164,7 @@ impl Route {
 }
 
 impl LabelRouter {
-    /// The priority that applies.
+    /// The explicit priority, or else the rule's length.
     pub fn effective_priority(&self) -> i64 {
         if self.priority == 0 { self.rule_length } else { self.priority }
     }

@@ -30,7 +30,7 @@ struct HostIndex {
 
 #[derive(Clone, Debug)]
 struct Entry {
-    /// Its precedence within the index; the lowest wins.
+    /// The entry's precedence within the index; the lowest wins.
     rank: usize,
     specificity: Specificity,
     path: PathRule,
@@ -53,7 +53,7 @@ impl<T> Default for Router<T> {
 }
 
 impl<T> Router<T> {
-    /// A router of these routes.
+    /// Builds a router from these routes.
     pub fn new<'a>(routes: impl IntoIterator<Item = (&'a Route, T)>) -> Self {
         let (routes, owners): (Vec<&Route>, Vec<T>) = routes.into_iter().unzip();
         let mut router = Self { owners, ..Self::default() };

@@ -32,7 +32,7 @@ pub enum HostRule {
 /// The paths of a rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PathRule {
-    /// The path; empty for all.
+    /// The path; an empty path matches every request.
     pub path: String,
     /// How request paths are compared with `path`.
     pub kind: PathMatch,

@@ -20,7 +20,7 @@ use std::time::Duration;
 const POOLS_MAX: usize = 64;
 
 /// Maximum number of trusted proxy CIDR blocks. Each request is compared with all of them.
-const TRUSTED_MAX: usize = 256;
+const TRUSTED_PROXIES_MAX: usize = 256;
 
 /// The input from which a cluster is created. All secrets and `id_seed` are random.
 #[derive(Clone, Debug, PartialEq)]
@@ -179,10 +179,10 @@ pub(super) fn update_settings(
         return Ok((Vec::new(), RequestResult::Done));
     }
     let mut changes = vec![Change::SetSettings { version: cluster.meta.version, settings: settings.clone() }];
-    changes.extend(certificates::follow_settings(state, &cluster.settings, settings));
+    changes.extend(certificates::apply_settings_change(state, &cluster.settings, settings));
     if settings.address_pools != cluster.settings.address_pools {
         check_routes(settings, &OccupiedRanges::from_state(state).routes)?;
-        changes.extend(network::follow_pools(state, settings, now)?);
+        changes.extend(network::move_default_into_pools(state, settings, now)?);
     }
     Ok((changes, RequestResult::Done))
 }
@@ -194,8 +194,10 @@ fn check_settings(settings: &Settings) -> Result<(), Rejection> {
     if settings.task_history_limit > 1000 {
         return validate::invalid("the task history limit must not exceed 1000 per slot");
     }
-    if settings.gateways.trusted.len() > TRUSTED_MAX {
-        return validate::invalid(format!("too many trusted proxy CIDR blocks (maximum {TRUSTED_MAX})"));
+    if settings.gateways.trusted.len() > TRUSTED_PROXIES_MAX {
+        return validate::invalid(format!(
+            "too many trusted proxy CIDR blocks (maximum {TRUSTED_PROXIES_MAX})"
+        ));
     }
     let prefix = settings.address_pool_prefix;
     let Some(first) = settings.address_pools.first() else {

@@ -108,7 +108,7 @@ pub(super) fn update(
             if let Some(mut next) = user.pending.as_deref().cloned()
                 && set_version(&mut next.spec, id, number + 1, payload)
             {
-                changes.push(pending::set(user, &changes, Some(next)));
+                changes.push(pending::set_pending_change(user, &changes, Some(next)));
             }
         }
     }

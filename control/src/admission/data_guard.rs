@@ -117,9 +117,10 @@ fn check_services(
         for used in unit.volume_uses.iter().filter(|used| used.in_placement_group) {
             // `service create` may reuse a name on another node, which only causes a warning.
             let is_lenient = former.is_none() && unit.service.declaration.is_none();
-            let split = split(after, &index, used);
+            let split = placement_conflict(after, &index, used);
             if let Some(why) = split.as_ref().filter(|_| !is_lenient && checked.insert(&used.name)) {
-                let was_split = self::split(before, &earlier, used).is_some() || is_per_node(before, used);
+                let was_split =
+                    placement_conflict(before, &earlier, used).is_some() || is_per_node(before, used);
                 if used.kind != VolumeKind::HostPath && !was_split {
                     return Err(Rejection::FailedPrecondition(format!(
                         "the services that share volume {} must run on one node, but {why}\nhelp: if each node is \
@@ -145,7 +146,7 @@ fn check_services(
 }
 
 /// Why the services that share a volume cannot run together.
-fn split(state: &State, index: &VolumeIndex, used: &VolumeUse) -> Option<String> {
+fn placement_conflict(state: &State, index: &VolumeIndex, used: &VolumeUse) -> Option<String> {
     let is_shared = |name: &str| {
         index.users(name).any(|(_, it)| it.is_writable) && !index.users(name).any(|(_, it)| it.per_node)
     };

@@ -137,7 +137,7 @@ pub(super) fn replace_default(
     let network = find_network(state, text)?;
     let name = &network.name;
     if network.id != cluster.default_network {
-        let how = address_pools::how_to_move(&network);
+        let how = address_pools::subnet_change_hint(&network);
         return validate::invalid(format!(
             "only the default network's subnet can be changed; for {name}, {how}"
         ));
@@ -162,7 +162,7 @@ pub(super) fn replace_default(
 }
 
 /// If the default network is unused and outside the new pools, returns the change that moves it into them.
-pub(super) fn follow_pools(
+pub(super) fn move_default_into_pools(
     state: &State,
     settings: &Settings,
     now: Timestamp,

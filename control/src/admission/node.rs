@@ -344,7 +344,7 @@ fn check_outside_networks(state: &State, addr: &str, replaced: Option<NetworkId>
         another address with --advertise-addr, or on a manager {}",
         network.name,
         network.subnet,
-        address_pools::how_to_move(network)
+        address_pools::subnet_change_hint(network)
     ))
 }
 

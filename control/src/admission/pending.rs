@@ -27,7 +27,7 @@ pub(crate) fn activate_pending_spec(
             author.clone_from(&pending.author);
         }
     }
-    changes.push(set(service, &changes, None));
+    changes.push(set_pending_change(service, &changes, None));
     let policy = if pending.abandons_data { DataPolicy::Abandon } else { DataPolicy::Protect };
     changes.extend(data_guard::check(state, &changes, policy, now)?);
     Ok(changes)
@@ -62,7 +62,7 @@ pub(super) fn update_pending_specs(
     if spec.mode != service.spec.mode {
         pending.spec.mode = spec.mode.clone();
     }
-    changes.push(set(service, &changes, (rest == service.spec).then_some(pending)));
+    changes.push(set_pending_change(service, &changes, (rest == service.spec).then_some(pending)));
     (changes, response)
 }
 
@@ -97,12 +97,16 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> AdmissionR
         return service::rollback(state, text, to);
     }
     let mut changes = if to.is_some() { service::rollback(state, text, to)?.0 } else { Vec::new() };
-    changes.push(set(&service, &changes, None));
+    changes.push(set_pending_change(&service, &changes, None));
     Ok((changes, RequestResult::Service(service.id)))
 }
 
-/// The change that sets or drops a pending spec after the `earlier` changes of the same proposal.
-pub(super) fn set(service: &Service, earlier: &[Change], pending: Option<PendingSpec>) -> Change {
+/// Builds the change that sets or drops a pending spec. `earlier` holds the changes that precede it in the proposal.
+pub(super) fn set_pending_change(
+    service: &Service,
+    earlier: &[Change],
+    pending: Option<PendingSpec>,
+) -> Change {
     let is_changed = earlier.iter().any(|change| change.versioned_object() == Some(service.id.0));
     let version = Some(service.meta.version).filter(|_| !is_changed);
     Change::SetPending { service: service.id, version, pending: pending.map(Box::new) }

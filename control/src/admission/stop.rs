@@ -30,7 +30,7 @@ pub(super) fn remove(state: &State, text: &str, stop_grace: Duration) -> Admissi
     Ok((changes, response))
 }
 
-/// The removed services with this name or id that still have tasks, or the given error if there are none.
+/// Finds removed services with this name or ID that still have tasks. Returns the given error if there are none.
 fn find_removed_services(
     state: &State,
     text: &str,

@@ -23,7 +23,7 @@ pub enum VolumeAction {
         /// Maximum expected duration of the final copy round; zero for no limit.
         downtime_max: Duration,
     },
-    /// Abort its move.
+    /// Abort the volume's move.
     CancelMove,
     /// Make a node's copy the current one.
     Adopt {
@@ -65,7 +65,7 @@ pub(super) fn apply_action(
             adopt_copy(state, &index, volume, node, *generation, now)?
         }
         VolumeAction::Reset => {
-            check_single(state, &index, &volume)?;
+            check_single_copy(state, &index, &volume)?;
             let generation = volume.next_generation(index.copies(name), now);
             let (scope, notice) = (VolumeScope::Single, String::new());
             vec![Volume { scope, generation, notice, ..volume.into_abandoned(state) }.into_change(true)]
@@ -98,7 +98,7 @@ fn begin_move(
     if let [(node, copy)] = active[..]
         && volume.scope != VolumeScope::Single
         && !copy.has_options
-        && check_single(state, index, &volume).is_ok()
+        && check_single_copy(state, index, &volume).is_ok()
     {
         volume = Volume { origin: VolumeOrigin::Existing, ..volume }.with_new_home(*node, copies, now);
         changes.push(volume.clone().into_change(false));
@@ -131,7 +131,7 @@ fn adopt_copy(
     generation: Option<u64>,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
-    check_single(state, index, &volume)?;
+    check_single_copy(state, index, &volume)?;
     let (node, name) = (find_node(state, node)?, volume.name.clone());
     let (copies, host) = (index.copies(&name), &node.hostname);
     let mut volume = Volume { notice: String::new(), failure: String::new(), ..volume };
@@ -197,7 +197,7 @@ fn stale_copy((node, copy): &(NodeId, VolumeCopy), discard: bool) -> StaleCopy {
 }
 
 /// Checks that all users of the volume can share one current copy.
-fn check_single(state: &State, index: &VolumeIndex, volume: &Volume) -> Result<(), Rejection> {
+fn check_single_copy(state: &State, index: &VolumeIndex, volume: &Volume) -> Result<(), Rejection> {
     let name = &volume.name;
     let spread = index.users(name).find(|(_, used)| used.per_node).map(|(unit, _)| &unit.service.spec.name);
     let why = spread.map(|service| format!("{service} uses a copy on each of its nodes"));

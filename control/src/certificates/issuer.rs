@@ -115,7 +115,7 @@ pub fn internal_ca(state: &State) -> Option<&Arc<Content>> {
 
 /// Updates certificate records when the settings change. Orders, failures and rate limits do not carry over to another
 /// CA or account. Certificates with no recorded CA are attributed to the previous CA, so that they are reissued.
-pub(crate) fn follow_settings(state: &State, before: &Settings, after: &Settings) -> Vec<Change> {
+pub(crate) fn apply_settings_change(state: &State, before: &Settings, after: &Settings) -> Vec<Change> {
     let changed = state.certificates().filter_map(|record| {
         let (was, is) =
             (select_issuer(state, before, &record.host).ok(), select_issuer(state, after, &record.host).ok());

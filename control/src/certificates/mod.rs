@@ -10,7 +10,7 @@ mod renew;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use issuer::follow_settings;
+pub(crate) use issuer::apply_settings_change;
 pub use issuer::{
     INTERNAL_CA_SECRET, Issuer, NoIssuer, PRIVATE_DOMAINS, internal_ca, internal_ca_after_enable,
     select_issuer,
@@ -48,7 +48,7 @@ const WILDCARD_PREFIX: &str = "*.";
 /// Maximum number of host characters that fit in a secret's name.
 const MAX_HOST_CHARS: usize = 50;
 
-/// The work on certificates that is due.
+/// The certificate orders and deletions that are due.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DueWork {
     /// The hosts whose orders start or continue now. Hosts with the fewest failures come first, so that misconfigured
@@ -243,7 +243,8 @@ pub fn secret_name(host: &str) -> String {
     format!("acme-{}", host.chars().skip(surplus).collect::<String>())
 }
 
-/// Whether to accept an imported certificate for this host: only if the cluster has no order for it, or one failed.
+/// Whether to accept an imported certificate for this host: only if the cluster has no order for it, or its order
+/// failed.
 pub fn accepts_import(state: &State, host: &str) -> bool {
     state
         .certificate(host)
@@ -294,7 +295,7 @@ pub fn challenge_method(state: &State, host: &str) -> Option<ChallengeMethod> {
     Some(challenges.swap_remove(attempt))
 }
 
-/// The earliest time of another order for any host.
+/// The earliest time at which the cluster can place another order, for any host.
 fn next_order_at(state: &State) -> Timestamp {
     let mut ordered: Vec<Timestamp> =
         state.certificates().flat_map(|record| record.ordered.clone()).collect();
@@ -318,7 +319,7 @@ fn next_allowed_at(ordered: &[Timestamp], max: usize, window: Duration) -> Times
     ordered.len().checked_sub(max).map_or(Timestamp::default(), |first| ordered[first].after(window))
 }
 
-/// When the order for a host continues, or the next one begins.
+/// When to resume the host's current order or place a new order.
 fn next_attempt_at(
     state: &State,
     record: &HostCertificate,

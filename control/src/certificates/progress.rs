@@ -43,7 +43,7 @@ pub struct OrderError {
 }
 
 impl HostCertificate {
-    /// A host without an order.
+    /// Creates the record for a host that has no order yet.
     pub fn new(host: &str) -> Self {
         Self { host: host.to_owned(), ..Self::default() }
     }
@@ -57,7 +57,7 @@ impl HostCertificate {
         }
     }
 
-    /// A new order with this private key. It counts toward the rate limit whether or not the CA receives it.
+    /// Starts an order with this private key. It counts toward the rate limit whether or not the CA receives it.
     pub fn begin(mut self, key: PayloadId, now: Timestamp) -> Self {
         self.ordered.retain(|at| at.after(DAY) > now);
         self.ordered.push(now);

@@ -23,7 +23,7 @@ pub struct ObjectChange {
     pub object: String,
     /// The kind of the change.
     pub action: ChangeKind,
-    /// Its changed values; none if it is removed.
+    /// The object's changed values; empty if the object is removed.
     pub values: Vec<ValueChange>,
 }
 

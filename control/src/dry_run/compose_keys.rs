@@ -146,7 +146,7 @@ impl EntryBuilder<'_> {
         );
     }
 
-    /// Adds a text that may contain secrets.
+    /// Adds a value that may contain secrets.
     fn add_redacted(&mut self, key: &str, redacted: &str, full: &str) {
         let text =
             self.secrets.iter().fold(redacted.to_owned(), |text, secret| text.replace(secret, REDACTED));

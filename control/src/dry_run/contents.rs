@@ -12,7 +12,7 @@ use std::sync::Arc;
 struct ContentSummary<'a> {
     version: u64,
     labels: &'a Labels,
-    /// `None` if it is not a template.
+    /// `None` if the content is not a template.
     template: Option<bool>,
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// One difference.
+/// One value that differs between two versions of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     /// The object: `service web`.

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The result of a request.
+/// The predicted outcome of a request.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DryRunOutcome {
     /// The differences in specs, path by path.
@@ -50,13 +50,13 @@ pub struct SlotPlacement {
     pub node_before: String,
     /// The node after; empty if there is none.
     pub node_after: String,
-    /// The change of the slot.
+    /// What happens to the slot's task.
     pub change: SlotChange,
     /// Why the slot has no node, if it waits for one.
     pub pending_reason: String,
 }
 
-/// The change of a slot.
+/// What a request does to a slot's task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SlotChange {
     /// The task stays as it is.
@@ -69,7 +69,7 @@ pub enum SlotChange {
     Stops,
 }
 
-/// The reservations on a node.
+/// The peak resource reservations on a node during a dry run.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub struct PeakReservation {
@@ -265,7 +265,7 @@ fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
     all
 }
 
-/// The node of each slot of a service before and after.
+/// The node of each of a service's slots, before and after the request.
 fn slot_placements(before: &State, after: &State, service: ServiceId) -> Vec<SlotPlacement> {
     let (old, new) = (slot_tasks(before, service), slot_tasks(after, service));
     let mut slots: BTreeSet<_> = old.keys().collect();

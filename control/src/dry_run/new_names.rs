@@ -22,7 +22,7 @@ pub(super) fn replace_ids_with_names(
     let named = |text: &str| names.get(text).cloned().unwrap_or_else(|| text.to_owned());
     for difference in &mut all {
         difference.after = named(&difference.after);
-        // Maps have ids as keys.
+        // IDs also appear in paths, as map keys.
         let parts = difference.path.split_inclusive(['.', '[']);
         difference.path = parts
             .map(|part| {

@@ -18,7 +18,7 @@ use std::time::Duration;
 const RECONCILE_PASSES_MAX: usize = 20_000;
 /// The longest dependency chain that is simulated in order. Each step costs reconcile passes over all services, so the
 /// rest of a longer chain is started all at once.
-const WAVES_MAX: usize = 16;
+const DEPENDENCY_ROUNDS_MAX: usize = 16;
 /// Maximum simulated time.
 const SIMULATED_TIME_MAX: Duration = Duration::from_secs(12 * 3600);
 
@@ -118,8 +118,8 @@ impl Simulation {
     pub(super) fn run_to_completion(&mut self) -> bool {
         let end = self.started_at.after(SIMULATED_TIME_MAX);
         for _ in 0..RECONCILE_PASSES_MAX {
-            if self.dependency_rounds > WAVES_MAX {
-                self.open_gates(|_, _| true);
+            if self.dependency_rounds > DEPENDENCY_ROUNDS_MAX {
+                self.unblock_services(|_, _| true);
             }
             let plan = self.control_loop.reconcile(&self.state, &self.heartbeats, self.now);
             let work = if plan.changes.is_empty() { self.simulate_reports() } else { plan.changes };
@@ -130,7 +130,7 @@ impl Simulation {
                 continue;
             }
             // A job's completion is not simulated, so services that wait for one proceed once it has started.
-            if self.open_gates(orchestrator::waits_only_for_jobs) {
+            if self.unblock_services(orchestrator::waits_only_for_jobs) {
                 continue;
             }
             match plan.wake_at {
@@ -142,7 +142,7 @@ impl Simulation {
     }
 
     /// Unblocks services that are waiting for dependencies. Returns whether there were any.
-    fn open_gates(&mut self, may_proceed: fn(&State, &Service) -> bool) -> bool {
+    fn unblock_services(&mut self, may_proceed: fn(&State, &Service) -> bool) -> bool {
         let gated = self.state.services().filter(|it| it.is_gated() && may_proceed(&self.state, it));
         let (gated, waves, mut has_opened): (Vec<Arc<Service>>, _, _) =
             (gated.cloned().collect(), self.dependency_rounds, false);

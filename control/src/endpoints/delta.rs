@@ -87,7 +87,7 @@ impl EndpointDirectory {
         }
     }
 
-    /// Drops a part.
+    /// Removes a part from the directory.
     pub fn leave(&mut self, part: DirectoryPart) {
         self.sections.remove(&part);
     }
@@ -158,7 +158,7 @@ fn has_clients(state: &State, service: &Service) -> bool {
     !service.endpoint.ports.is_empty() || is_routed(state, service)
 }
 
-/// Whether gateways need to know a service.
+/// Whether gateways need the service in their routing tables.
 pub(crate) fn is_routed(state: &State, service: &Service) -> bool {
     state.cluster().is_some_and(|cluster| http::is_routed(state, &cluster.settings, service))
 }

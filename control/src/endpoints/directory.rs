@@ -44,7 +44,7 @@ pub struct NodeEntry {
     pub status: NodeStatus,
     /// Whether it is excluded from serving HTTP routes.
     pub without_http: bool,
-    /// Its hostname, for container hostname templates.
+    /// The node's hostname, for container hostname templates.
     pub hostname: String,
 }
 
@@ -141,11 +141,11 @@ pub struct TaskEntry {
 /// The traffic that a task may get, judged by the task's own state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TrafficState {
-    /// Only packets to the task's address.
+    /// The task receives only packets that are sent directly to its address.
     Routed,
-    /// New connections as well.
+    /// The task also receives new load-balanced connections.
     Serving,
-    /// Only packets of its existing connections.
+    /// The task receives only packets of its existing connections.
     Draining,
 }
 

@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-/// The table of one node.
+/// The endpoint table of one node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EndpointTable {
     /// Whether this node has no gateway.
@@ -116,7 +116,7 @@ pub struct PublishedPort {
     pub published_port: u16,
     pub protocol: Protocol,
     pub target: u16,
-    /// Whether every node listens on the port; if not, all backends are on this one.
+    /// Whether every node listens on the port; if not, all backends are on this node.
     pub mode: PortMode,
     pub service: ServiceId,
     pub service_name: String,
@@ -170,7 +170,7 @@ pub fn compile_routes(services: &[RoutedService]) -> Vec<Vec<rswarm_routes::Rout
     http::compile_routes(&candidates.collect::<Vec<_>>()).into_iter().map(|reading| reading.routes).collect()
 }
 
-/// The table of `node`.
+/// Builds the endpoint table of `node`.
 pub fn table_for_node(state: &State, node: NodeId) -> EndpointTable {
     let mut directory = EndpointDirectory::default();
     for part in required_parts(assignment::for_node(state, node).networks.into_keys(), is_published(state)) {

@@ -13,7 +13,7 @@ pub use crate::lookup::ObjectRef;
 use crate::control_loop;
 use crate::ids::NodeId;
 use crate::liveness::{self, Heartbeats};
-use crate::plan::{HoldReason, HoldSubject, RecordedWait};
+use crate::plan::{RecordedWait, WaitReason, WaitSubject};
 pub use crate::scheduler::{Criterion, PlacementRank};
 use crate::state::State;
 use crate::time::Timestamp;
@@ -65,7 +65,7 @@ pub struct HistoryEntry {
     pub subject: String,
     /// The event.
     pub event: String,
-    /// The author of the change, or the observer.
+    /// Who made or observed the change.
     pub author: String,
     /// The reason, or the details.
     pub reason: String,
@@ -105,7 +105,7 @@ struct Explainer<'a> {
 
 impl Explainer<'_> {
     /// The waits that the next reconcile pass would record for an object.
-    fn waits_for_subject(&self, subject: HoldSubject) -> impl Iterator<Item = &RecordedWait> {
+    fn waits_for_subject(&self, subject: WaitSubject) -> impl Iterator<Item = &RecordedWait> {
         self.pending_waits.iter().filter(move |hold| hold.subject == subject)
     }
 
@@ -131,15 +131,15 @@ impl Explainer<'_> {
     }
 }
 
-fn describe_wait_reason(why: HoldReason) -> &'static str {
+fn describe_wait_reason(why: WaitReason) -> &'static str {
     match why {
-        HoldReason::Restart => "the restart delay",
-        HoldReason::UpdateDelay => "the update delay after this slot",
-        HoldReason::MonitorPeriod => "the monitor period of the new tasks",
-        HoldReason::HealthyTime => "the new task to stay up for the configured healthy time",
-        HoldReason::Turn => "other slots of the service to be replaced first",
-        HoldReason::Deadline => "progress: the update fails if no new task starts",
-        HoldReason::HeartbeatTimeout => "a heartbeat, or its tasks will be rescheduled",
+        WaitReason::Restart => "the restart delay",
+        WaitReason::UpdateDelay => "the update delay after this slot",
+        WaitReason::MonitorPeriod => "the monitor period of the new tasks",
+        WaitReason::HealthyTime => "the new task to stay up for the configured healthy time",
+        WaitReason::Turn => "other slots of the service to be replaced first",
+        WaitReason::Deadline => "progress: the update fails if no new task starts",
+        WaitReason::HeartbeatTimeout => "a heartbeat, or its tasks will be rescheduled",
     }
 }
 

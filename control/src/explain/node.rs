@@ -4,7 +4,7 @@
 use super::{Explainer, Explanation, HistoryEntry, Wait, describe_wait_reason, truncate_waits};
 use crate::conditions;
 use crate::model::{Availability, Effect, Node, NodeStatus, Task};
-use crate::plan::HoldSubject;
+use crate::plan::WaitSubject;
 use crate::problems::{self, Subject};
 use crate::scheduler::{DisplayBytes, DisplayCpus};
 use std::collections::BTreeMap;
@@ -72,7 +72,7 @@ impl Explainer<'_> {
         let mut waits = Vec::new();
         let who = node.hostname.clone();
         if node.status == NodeStatus::Suspect {
-            let until = self.waits_for_subject(HoldSubject::Node(node.id)).find_map(|hold| hold.until);
+            let until = self.waits_for_subject(WaitSubject::Node(node.id)).find_map(|hold| hold.until);
             let why = self
                 .rescheduling_pause_reason()
                 .map_or(String::new(), |rescheduling_pause| format!("; {rescheduling_pause}"));
@@ -107,7 +107,7 @@ impl Explainer<'_> {
                 found.extend(of);
             }
             if found.is_empty() {
-                let subject = HoldSubject::Slot(task.service, task.slot);
+                let subject = WaitSubject::Slot(task.service, task.slot);
                 found.extend(self.waits_for_subject(subject).map(|hold| Wait {
                     subject: task.name(),
                     condition: describe_wait_reason(hold.reason).into(),

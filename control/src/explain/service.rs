@@ -4,7 +4,7 @@ use super::{Explainer, Explanation, HistoryEntry, Wait, describe_wait_reason, tr
 use crate::convergence;
 use crate::model::{Service, UpdateStatus};
 use crate::orchestrator::{describe_unmet, open_slots};
-use crate::plan::{HoldReason, HoldSubject};
+use crate::plan::{WaitReason, WaitSubject};
 use crate::rollout;
 use crate::unschedulable;
 use std::sync::Arc;
@@ -76,9 +76,9 @@ impl Explainer<'_> {
                 next: None,
             });
         }
-        for hold in self.waits_for_subject(HoldSubject::Service(service.id)) {
+        for hold in self.waits_for_subject(WaitSubject::Service(service.id)) {
             let who =
-                if hold.reason == HoldReason::Deadline { "the update (deadline)" } else { "the update" };
+                if hold.reason == WaitReason::Deadline { "the update (deadline)" } else { "the update" };
             let since = status.map(|status| status.since);
             waits.push(Wait {
                 subject: who.into(),
@@ -99,7 +99,7 @@ impl Explainer<'_> {
             };
             if found.is_empty() {
                 let who = format!("{}.{slot}", service.spec.name);
-                let holds = self.waits_for_subject(HoldSubject::Slot(service.id, slot));
+                let holds = self.waits_for_subject(WaitSubject::Slot(service.id, slot));
                 let since = status.map(|status| status.since);
                 waits.extend(holds.map(|hold| Wait {
                     subject: who.clone(),

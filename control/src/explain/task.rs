@@ -5,7 +5,7 @@ use crate::model::{
     Actor, Desired, NodeStatus, Observed, OnNodeLoss, Service, Step, Task, TaskReason, UpdateOrder,
 };
 use crate::orchestrator::will_not_restart;
-use crate::plan::{HoldReason, HoldSubject};
+use crate::plan::{WaitReason, WaitSubject};
 use crate::time::Timestamp;
 use crate::{scheduler, volume_use};
 use std::collections::BTreeSet;
@@ -142,7 +142,7 @@ impl Explainer<'_> {
             return waits;
         }
         if let Some(node) = node.filter(|node| node.status != NodeStatus::Ready) {
-            let held = self.waits_for_subject(HoldSubject::Node(node.id)).find_map(|hold| hold.until);
+            let held = self.waits_for_subject(WaitSubject::Node(node.id)).find_map(|hold| hold.until);
             let why = self
                 .rescheduling_pause_reason()
                 .map_or(String::new(), |rescheduling_pause| format!("; {rescheduling_pause}"));
@@ -196,13 +196,13 @@ impl Explainer<'_> {
         if task.desired == Desired::Ready {
             waits.extend(self.start_delay(task));
         }
-        for hold in self.waits_for_subject(HoldSubject::Slot(task.service, task.slot)) {
+        for hold in self.waits_for_subject(WaitSubject::Slot(task.service, task.slot)) {
             // The task's own restart delay is already listed.
             if task.desired != Desired::Ready || hold.until != Some(task.start_at) {
                 let update =
                     self.state.service(task.service).and_then(|service| service.update_status.as_ref());
                 let requested_at =
-                    update.filter(|_| hold.reason == HoldReason::Turn).map_or(since, |status| status.since);
+                    update.filter(|_| hold.reason == WaitReason::Turn).map_or(since, |status| status.since);
                 waits.push(wait(describe_wait_reason(hold.reason).into(), requested_at, hold.until));
             }
         }
@@ -258,7 +258,7 @@ impl Explainer<'_> {
             let what = "a service update: its restart policy allows no more attempts";
             return vec![wait(what.into(), None)];
         }
-        let holds = self.waits_for_subject(HoldSubject::Slot(task.service, task.slot));
+        let holds = self.waits_for_subject(WaitSubject::Slot(task.service, task.slot));
         holds.map(|hold| wait(describe_wait_reason(hold.reason).into(), hold.until)).collect()
     }
 

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct RouteCandidate<'a> {
     /// Its name.
     pub name: &'a str,
-    /// Its source.
+    /// The inputs from which the service's routes are derived.
     pub source: &'a HttpSource,
-    /// The lowest port that the image of its newest ready task exposes; 0 without one.
+    /// The lowest port exposed by the image of the service's newest ready task; 0 if there is none.
     pub exposed_port: u16,
 }
 

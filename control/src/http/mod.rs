@@ -27,7 +27,7 @@ pub struct ServiceRoutes<'a> {
     pub service: &'a Service,
     /// Its routes.
     pub routes: Vec<Route>,
-    /// Its labels that have no effect.
+    /// Warnings about the service's labels that have no effect.
     pub warnings: Vec<Warning>,
 }
 
@@ -62,7 +62,7 @@ pub fn routed_services_with<'a>(state: &'a State, settings: &Settings) -> Vec<Se
         .collect()
 }
 
-/// The router of these services.
+/// Builds a router from the routes of these services.
 pub fn build_router<'a>(all: &'a [ServiceRoutes<'a>]) -> Router<(&'a Service, &'a Route)> {
     Router::new(
         all.iter().flat_map(|routed| routed.routes.iter().map(|route| (route, (routed.service, route)))),

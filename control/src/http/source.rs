@@ -17,14 +17,14 @@ pub struct HttpSource {
     pub labels: Labels,
     /// The cluster's HTTP settings. Sent with each service, so that a node never combines old settings with new labels.
     pub settings: HttpSettings,
-    /// The lowest port that it exposes or publishes; 0 without one.
+    /// The lowest port that the service exposes or publishes; 0 if there is none.
     pub port: u16,
     /// The service's DNS names on each of its networks, used to resolve forward auth URLs.
     pub names_by_network: BTreeMap<NetworkId, BTreeSet<String>>,
 }
 
 impl HttpSource {
-    /// The source of a service; `None` if gateways do not need the service.
+    /// Collects a service's routing inputs; `None` if gateways do not need the service.
     pub fn from_service(state: &State, settings: &Settings, service: &Service) -> Option<Self> {
         if !is_routed(state, settings, service) {
             return None;

@@ -15,7 +15,7 @@ declare! {
         pub email: String,
         /// The ACME directory URL.
         pub server: String,
-        /// The key id for external account binding (RFC 8555, section 7.3.4); empty without one.
+        /// The key ID for external account binding (RFC 8555, section 7.3.4); empty if the account has no binding.
         pub eab_kid: String [level 7],
         /// The name of the secret that holds the HMAC key for external account binding.
         pub eab_secret: String [level 7],
@@ -33,15 +33,15 @@ declare! {
     pub struct HostCertificate [level 6] [wire store::HostCertificate] {
         /// The host.
         pub host: String,
-        /// The index of the log entry that last changed this.
+        /// The index of the log entry that last changed this record.
         pub version: u64,
         /// The secret that holds the certificate, once there is one.
         pub secret: Option<ContentId>,
-        /// When the certificate was issued; zero without one.
+        /// When the certificate was issued; zero if there is no certificate yet.
         pub issued_at: Timestamp [wire issued_at_ms],
-        /// When it expires; zero without one.
+        /// When the certificate expires; zero if there is no certificate yet.
         pub expires_at: Timestamp [wire expires_at_ms],
-        /// When it is renewed; zero without one.
+        /// When the certificate is due for renewal; zero if there is no certificate yet.
         pub renew_at: Timestamp [wire renew_at_ms],
         /// The times of the orders placed in the last day, oldest first.
         pub ordered: Vec<Timestamp> [wire ordered_ms],

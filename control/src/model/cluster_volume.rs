@@ -90,7 +90,7 @@ impl Volume {
         self.home.into_iter().chain(self.transfer.as_ref().map(|transfer| transfer.target))
     }
 
-    /// `volume data`, or `host path /srv/data`.
+    /// Describes the volume for messages: `volume data` or `host path /srv/data`.
     pub fn describe(&self) -> String {
         match self.name.split_once(':').filter(|_| self.kind == VolumeKind::HostPath) {
             Some((_, path)) => format!("host path {path}"),
@@ -162,7 +162,7 @@ declare! {
         Existing,
         /// An existing copy that was never assigned a generation, or else a new empty copy.
         Unstamped,
-        /// An empty one.
+        /// A new empty copy.
         Empty,
         /// The node's copy of an earlier generation, or the copy that a move has transferred.
         Copy,
@@ -175,9 +175,9 @@ declare! {
     /// A move of a volume. The volumes of a placement group move together, and share the generation.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct VolumeMove [level 7] [wire VolumeMove] {
-        /// The next home.
+        /// The node that the volume moves to.
         pub target: NodeId,
-        /// The generation of the next copy.
+        /// The generation of the copy on the target node.
         pub generation: u64,
         /// Whether the tasks are stopped for the last round of copying.
         pub finalizing: bool,
@@ -259,7 +259,7 @@ declare! {
     /// The progress of an incoming copy.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     pub enum MoveStage [level 7] [wire MoveStage, or default] {
-        /// The first rounds are running.
+        /// The initial copy rounds are in progress.
         #[default]
         Copying,
         /// The copy has caught up: more rounds would not shorten the final round.

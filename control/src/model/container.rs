@@ -159,7 +159,7 @@ declare! {
 }
 
 impl ContainerSpec {
-    /// A container of `image` with every default.
+    /// Creates a container spec for `image` with default settings.
     pub fn new(image: impl Into<String>) -> Self {
         Self {
             name: "main".into(),
@@ -286,7 +286,7 @@ impl Propagation {
 }
 
 impl Mount {
-    /// A volume for one task, with the image's files at the target.
+    /// An anonymous volume, which belongs to one task and starts with the image's files at `target`.
     pub fn anonymous(target: &str) -> Self {
         let (source, target, spec) = (String::new(), target.to_owned(), VolumeSpec::default());
         Self::Volume {
@@ -374,7 +374,7 @@ declare! {
         pub reservations: Resources [json "Reservations" from render_reservations],
         /// Generic resources that the task needs, by kind, with their number.
         pub generic: BTreeMap<String, u64> [json elsewhere],
-        /// Further limits.
+        /// Limits other than CPU and memory.
         pub bounds: Bounds [level 3] [json elsewhere],
     }
 }
@@ -412,10 +412,10 @@ declare! {
     /// The swap space that a task with a memory limit can use. Tasks without a memory limit have unlimited swap.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub enum Swap [level 3] {
-        /// None.
+        /// No swap.
         #[default]
         None [level 0],
-        /// As much as the node has.
+        /// All of the node's swap space.
         Unlimited,
         /// This number of bytes.
         Bytes(bytes: u64),
@@ -465,7 +465,7 @@ declare! {
         Any,
         /// Any exit except with code 0.
         OnFailure,
-        /// Never.
+        /// The task is never restarted.
         None,
     }
 }

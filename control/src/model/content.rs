@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 
 declare! {
-    /// The kind of a content. Names are unique within a kind.
+    /// Whether an object is a secret, config or credential. Names are unique within a kind.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     pub enum ContentKind [level 6] [wire ContentKind] {
         /// A config, which clients can read back.
@@ -75,11 +75,11 @@ declare! {
     /// One version of a secret, config or credential.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct ContentVersion [level 6] [wire ContentVersion] [json "ContentVersion"] {
-        /// The bytes.
+        /// The ID of the payload that holds the data.
         pub payload: PayloadId [json elsewhere],
         /// Number of bytes.
         pub size: u64 [json always "Size"],
-        /// When the version was made.
+        /// When the version was created.
         pub created_at: Timestamp [wire created_at_ms] [json always "CreatedAt"],
     }
 }

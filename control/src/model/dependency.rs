@@ -10,12 +10,12 @@ declare! {
     /// The state that a dependency must reach before the dependent service proceeds.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Condition [level 6] [wire dependency::Condition] {
-        /// All its tasks run.
+        /// All of the dependency's tasks are running.
         #[default]
         Started = "service_started",
-        /// All its tasks run, are healthy and are ready for connections.
+        /// All of the dependency's tasks are running, healthy and ready for connections.
         Healthy = "service_healthy",
-        /// It is a job that has completed, or each of its tasks has exited successfully.
+        /// The dependency is a job that has completed, or each of its tasks has exited successfully.
         Completed = "service_completed_successfully",
     }
 }

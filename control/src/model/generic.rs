@@ -103,7 +103,7 @@ pub fn format_generic_resources(inventory: &GenericResources) -> Vec<String> {
 pub struct GenericResourceRequest {
     /// The kind.
     pub kind: String,
-    /// The number; at least 1.
+    /// The number of units; at least 1.
     pub count: u64,
 }
 

@@ -91,13 +91,13 @@ declare! {
         Image,
         /// No check, even if the image defines one.
         None,
-        /// This probe.
+        /// A probe that overrides the image's check.
         Probe(probe: Probe),
     }
 }
 
 declare! {
-    /// A complete health check.
+    /// A health check with all defaults filled in.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct HealthCheck [level 1] [wire HealthCheck] {
         /// The check.

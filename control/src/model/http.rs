@@ -80,7 +80,7 @@ pub enum HttpReference {
 pub struct ParseHttpRouteError(String);
 
 impl HttpRoute {
-    /// The port of a route that names none.
+    /// The container port for a route that does not specify a port.
     pub const DEFAULT_PORT: u16 = 80;
 
     /// The address without its scheme, which identifies the route.
@@ -88,7 +88,7 @@ impl HttpRoute {
         self.address.strip_prefix(self.scheme()).unwrap_or(&self.address)
     }
 
-    /// The route for gateways.
+    /// Converts the route to the form that gateways use.
     pub fn to_gateway_route(&self) -> Result<Route, ParseHttpRouteError> {
         let mut route = self.route_without_options()?;
         let invalid = |reason| ParseHttpRouteError(format!("route {}: {reason}", self.host_and_path()));
@@ -141,7 +141,7 @@ impl HttpRoute {
 }
 
 impl ServiceSpec {
-    /// Everything that its routes refer to.
+    /// The secrets, configs and forward auth hosts that the service's routes refer to.
     pub fn http_references(&self) -> BTreeSet<HttpReference> {
         let options = self.endpoint.http.iter().flat_map(|route| &route.options);
         let native = options.filter_map(|option| match options::split(option) {

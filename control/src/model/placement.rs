@@ -149,7 +149,7 @@ impl fmt::Display for PlacementPreference {
 pub struct Affinity {
     /// The service's name. It need not exist yet.
     pub service: String,
-    /// Near the service's tasks, or far from them.
+    /// Whether this is an affinity or an anti-affinity rule.
     pub rule: AffinityRule,
     /// The topology key: nodes with equal values count as near. `None` means the same node.
     pub topology_key: Option<ConstraintKey>,
@@ -158,7 +158,7 @@ pub struct Affinity {
 }
 
 declare! {
-    /// The direction of an affinity.
+    /// Whether a rule attracts tasks (affinity) or repels them (anti-affinity).
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum AffinityRule [level 1] [wire AffinityRule] {
         /// Affinity: near one of the service's tasks. The first task of a service with affinity to itself may run
@@ -220,7 +220,7 @@ pub struct Taint {
     pub effect: Effect,
 }
 
-message! {
+named_enum! {
     /// The effect of a taint on tasks that do not tolerate it.
     Effect {
         /// The tasks are placed on other nodes if possible.

@@ -1,6 +1,6 @@
 //! The kinds of problems that `status` lists and that nodes report.
 
-message! {
+named_enum! {
     /// The kinds of problems. Their names are stable, as scripts and metrics rely on them.
     Kind {
         /// A problem with the managers, the log or the membership of the node that serves the request.

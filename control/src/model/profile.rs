@@ -126,7 +126,7 @@ declare! {
         /// Docker's default filter, plus the system calls that the container's capabilities allow.
         #[default]
         Default [level 0],
-        /// None.
+        /// No seccomp filter.
         Unconfined,
         /// A custom filter, in the format of Docker's seccomp profiles.
         Custom(text: String),
@@ -157,7 +157,7 @@ declare! {
     pub struct Ulimit [level 3] [wire Ulimit] {
         /// The limit in force.
         pub soft: u64,
-        /// The highest value to which the process may raise the limit; [`Ulimit::UNLIMITED`] for any.
+        /// The highest value to which the process may raise the soft limit; can be [`Ulimit::UNLIMITED`].
         pub hard: u64,
     }
 }

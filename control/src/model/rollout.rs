@@ -35,15 +35,15 @@ declare! {
     /// The outcome of a release.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum ReleaseOutcome [level 7] [wire ReleaseOutcome] {
-        /// Its services are still being updated.
+        /// The release's services are still being updated.
         InProgress = "in progress",
-        /// All of its services ran, or completed.
+        /// All of the release's services ran or completed.
         Succeeded = "succeeded",
-        /// One of its services failed. The latest release can still succeed, for example after a retry.
+        /// A service failed. The latest release can still succeed, for example after a retry.
         Failed = "failed",
-        /// One of its services was rolled back automatically.
+        /// A service was rolled back automatically.
         RolledBack = "rolled back",
-        /// One of its services was changed again before the release had finished.
+        /// A service was changed again before the release had finished.
         Superseded = "superseded",
     }
 }

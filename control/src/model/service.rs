@@ -126,7 +126,7 @@ impl Service {
         (!deadline.is_zero() && !self.held).then(|| self.version_since.after(deadline))
     }
 
-    /// The networks on which other services can resolve its name.
+    /// The networks on which other services can resolve this service's name.
     pub fn discoverable_networks(&self) -> Vec<NetworkId> {
         match self.spec.endpoint.mode {
             EndpointMode::Vip => self.endpoint.vips.keys().copied().collect(),

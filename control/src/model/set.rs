@@ -67,12 +67,12 @@ declare! {
         pub name: String,
         /// User-defined labels.
         pub labels: Labels,
-        /// `None` takes the next free subnet of the cluster's address pools.
+        /// The subnet; `None` allocates the next free subnet from the cluster's address pools.
         pub subnet: Option<Subnet>,
         /// The prefix length of the subnet to allocate from the pools; `None` uses the cluster's setting. A network
         /// cannot grow later.
         pub prefix: Option<u8> [level 6],
-        /// `None` takes the first address of the subnet.
+        /// The gateway address; `None` uses the first address of the subnet.
         pub gateway: Option<Ipv4Addr>,
         /// The MTU in bytes; `None` uses the largest that the links of all nodes support.
         pub mtu: Option<u32>,
@@ -88,7 +88,7 @@ declare! {
 }
 
 impl NetworkSpec {
-    /// A network with every default.
+    /// Creates a network spec with default settings.
     pub fn new(name: impl Into<String>) -> Self {
         let (labels, subnet, prefix, gateway, mtu) = (Labels::new(), None, None, None, None);
         let (attachable, internal, isolated) = (false, false, false);
@@ -126,7 +126,7 @@ declare! {
     /// The record of a set that was applied. A rollback applies it again.
     #[derive(Clone, Debug, PartialEq)]
     pub struct Release [level 6] [wire store::Release] {
-        /// The number among the releases of the set's owner, from 1.
+        /// The release number, counted from 1 for each owner.
         pub number: u64,
         /// When the set was applied.
         pub at: Timestamp [wire at_ms],

@@ -9,7 +9,7 @@ impl TaskSpec {
         self.containers.iter().map(|container| container.stop_grace).max()
     }
 
-    /// The same spec with grace periods of `grace` at most.
+    /// Returns the spec with its stop grace periods capped at `grace`.
     pub(crate) fn with_max_stop_grace(&self, grace: Duration) -> Self {
         let mut spec = self.clone();
         for container in &mut spec.containers {

@@ -221,7 +221,7 @@ declare! {
         pub health: Health,
         /// Whether the task gets no connections because of its readiness probe.
         pub unready: bool,
-        /// The lowest TCP port that the image exposes; 0 without one.
+        /// The lowest TCP port that the image exposes; 0 if it exposes none.
         pub exposed_port: u16 [level 7],
         /// The ports that routes target but the task does not listen on.
         pub closed_ports: Vec<u16> [level 7],

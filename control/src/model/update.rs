@@ -19,7 +19,7 @@ declare! {
         pub monitor: Duration [wire monitor_ns] [json always "Monitor"],
         /// The share of replaced slots, in thousandths, that can fail before the failure action is triggered.
         pub max_failure_permille: u16 [max 1000] [json always "MaxFailureRatio" by render_ratio],
-        /// Whether the old or the new task comes first.
+        /// Whether the old task stops before or after the new task starts.
         pub order: UpdateOrder [json always "Order"],
         /// If no slot starts running for this long, the update is paused, or rolled back if that is its failure
         /// action. Zero means no limit.
@@ -52,7 +52,7 @@ impl UpdateConfig {
 }
 
 declare! {
-    /// The order of an old task and its successor.
+    /// Whether an old task stops before or after its replacement starts.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum UpdateOrder [level 1] [wire UpdateOrder] {
         /// The old task stops before the new one starts.
@@ -123,17 +123,17 @@ impl UpdateState {
         matches!(self, Self::Updating | Self::RollbackStarted)
     }
 
-    /// Whether it is paused.
+    /// Whether the update or rollback is paused.
     pub fn is_paused(self) -> bool {
         matches!(self, Self::Paused | Self::RollbackPaused)
     }
 
-    /// Whether it is complete.
+    /// Whether the update or rollback is complete.
     pub fn is_complete(self) -> bool {
         matches!(self, Self::Completed | Self::RollbackCompleted)
     }
 
-    /// Whether it is a rollback.
+    /// Whether this is one of the rollback states.
     pub fn is_rollback(self) -> bool {
         matches!(self, Self::RollbackStarted | Self::RollbackPaused | Self::RollbackCompleted)
     }

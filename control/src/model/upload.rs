@@ -28,7 +28,7 @@ impl Upload {
         name.contains("_path.") || name.contains("_file.")
     }
 
-    /// Whether a text is a SHA-256 in lower-case hexadecimal.
+    /// Whether a string is a SHA-256 digest in lowercase hexadecimal.
     pub fn is_digest(text: &str) -> bool {
         text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
     }

@@ -109,7 +109,7 @@ impl FileSystem<'_> {
         matches!(self.kind, "nfs" | "nfs4" | "cifs" | "smb3")
     }
 
-    /// Whether it is a directory of the node.
+    /// Whether the volume is a bind mount of a directory on the node.
     pub fn is_directory(&self) -> bool {
         self.options.iter().any(|option| matches!(*option, "bind" | "rbind"))
     }

@@ -35,14 +35,14 @@ pub(super) fn run(builder: &mut PlanBuilder, service: &Service) -> bool {
     match service.spec.mode {
         Mode::GlobalJob { .. } if is_past_deadline(service, builder.now) => {}
         Mode::GlobalJob { .. } => global::scale(builder, service),
-        _ => open(builder, service),
+        _ => scale_slots(builder, service),
     }
     true
 }
 
 /// Creates slots, lowest free number first, up to the concurrency limit. Removes slots that the spec no longer
 /// requires.
-fn open(builder: &mut PlanBuilder, service: &Service) {
+fn scale_slots(builder: &mut PlanBuilder, service: &Service) {
     let (completions, concurrency) =
         (service.spec.mode.replicas().unwrap_or(0), service.spec.mode.max_concurrency());
     let mut slots = open_slots(builder.state(), service.id);

@@ -59,6 +59,6 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId) {
             break;
         }
     }
-    slots::release(builder, id);
+    slots::start_prepared_tasks(builder, id);
     loss::record_retention_reasons(builder, id);
 }

@@ -11,11 +11,11 @@ use std::time::Duration;
 pub const DELAY_MAX: Duration = Duration::from_secs(300);
 /// Minimum uptime after which a task counts as healthy, which resets the restart backoff. The uptime must also be much
 /// longer than the preceding restart delay.
-pub const HEALTHY_AFTER: Duration = Duration::from_secs(60);
+pub const HEALTHY_UPTIME_MIN: Duration = Duration::from_secs(60);
 /// Minimum ratio of the uptime to the preceding restart delay.
 const HEALTHY_UPTIME_RATIO: u32 = 10;
 /// Uptime after which a task counts as healthy regardless of the preceding delay.
-const HEALTHY_MAX: Duration = Duration::from_secs(600);
+const HEALTHY_UPTIME_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RestartDecision {
@@ -76,7 +76,7 @@ fn exited_without_stop_request(task: &Task) -> bool {
 
 fn was_healthy(policy: &RestartPolicy, task: &Task) -> bool {
     let waited = if task.failures == 0 { Duration::ZERO } else { restart_delay(policy, task.failures) };
-    let enough = waited.saturating_mul(HEALTHY_UPTIME_RATIO).clamp(HEALTHY_AFTER, HEALTHY_MAX);
+    let enough = waited.saturating_mul(HEALTHY_UPTIME_RATIO).clamp(HEALTHY_UPTIME_MIN, HEALTHY_UPTIME_MAX);
     task.status.running_at.is_some_and(|began| task.status.at.since(began) >= enough)
 }
 

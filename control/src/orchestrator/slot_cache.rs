@@ -115,11 +115,11 @@ impl SlotCache {
         });
         rest.checked_at = now;
         // A slot with a single task can become settled only through a change, not through the passage of time.
-        let comes_to_rest =
+        let has_settled =
             |tasks: &Vec<Arc<Task>>| tasks.len() > 1 && is_settled(service, history, tasks, now);
-        if !rest.changed_slots.is_empty() || rest.unsettled.values().any(comes_to_rest) {
+        if !rest.changed_slots.is_empty() || rest.unsettled.values().any(has_settled) {
             let unsettled = Arc::make_mut(&mut rest.unsettled);
-            unsettled.retain(|_, tasks| !comes_to_rest(tasks));
+            unsettled.retain(|_, tasks| !has_settled(tasks));
             for slot in std::mem::take(&mut rest.changed_slots) {
                 match seen.slots.get(&slot).filter(|tasks| !is_settled(service, history, tasks, now)) {
                     Some(tasks) => drop(unsettled.insert(slot, tasks.clone())),
@@ -130,7 +130,7 @@ impl SlotCache {
         if !rest.nodes.ptr_eq(state.node_map()) {
             rest.nodes = state.node_map().clone();
             rest.ineligible_nodes =
-                state.nodes().filter(|node| is_closed(service, node)).map(|node| node.id).collect();
+                state.nodes().filter(|node| needs_task_check(service, node)).map(|node| node.id).collect();
         }
         let there = rest.ineligible_nodes.iter().flat_map(|node| state.tasks_on(*node));
         let expelled = there.filter(|task| task.service == service.id).map(|task| task.slot);
@@ -151,8 +151,8 @@ impl SlotCache {
     }
 
     /// Drops services that no longer exist.
-    pub(crate) fn retain_services(&mut self, is_there: impl Fn(ServiceId) -> bool) {
-        self.services.retain(|service, _| is_there(*service));
+    pub(crate) fn retain_services(&mut self, exists: impl Fn(ServiceId) -> bool) {
+        self.services.retain(|service, _| exists(*service));
     }
 
     fn refreshed_entry(&mut self, state: &State, service: ServiceId) -> &mut CachedService {
@@ -215,7 +215,7 @@ fn is_settled(service: &Service, history: usize, tasks: &[Arc<Task>], now: Times
 }
 
 /// Whether tasks of a service on this node need to be examined.
-fn is_closed(service: &Service, node: &Node) -> bool {
+fn needs_task_check(service: &Service, node: &Node) -> bool {
     node.status.is_lost()
         || node.availability == Availability::Drain
         || node.description.shutting_down

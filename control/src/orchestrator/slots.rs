@@ -6,7 +6,7 @@ use super::{data, global, job, update};
 use crate::ids::ServiceId;
 use crate::model::matching;
 use crate::model::{Condition, Desired, Observed, Service, Slot, Task, UpdateOrder};
-use crate::plan::{HoldReason, HoldSubject, PlanBuilder, StartSchedule};
+use crate::plan::{PlanBuilder, StartSchedule, WaitReason, WaitSubject};
 use crate::shutdown;
 use crate::state::State;
 use crate::time::Timestamp;
@@ -77,7 +77,7 @@ fn start_first_pair(
     let new = preferred_task(&new)?.clone();
     if data::has_write_conflict(builder.state(), &old, &new.spec) {
         if new.start_at > builder.now {
-            builder.defer_until(HoldSubject::Slot(service.id, new.slot), new.start_at, HoldReason::Restart);
+            builder.defer_until(WaitSubject::Slot(service.id, new.slot), new.start_at, WaitReason::Restart);
         }
         let may_begin = new.observed >= Observed::Ready && new.start_at <= builder.now;
         return Some(if may_begin { vec![new] } else { vec![old, new] });
@@ -86,7 +86,7 @@ fn start_first_pair(
     match running_at.map(|at| at.after(service.active_update_config().healthy_time)) {
         Some(due) if due <= builder.now => None,
         Some(due) => {
-            builder.defer_until(HoldSubject::Slot(service.id, new.slot), due, HoldReason::HealthyTime);
+            builder.defer_until(WaitSubject::Slot(service.id, new.slot), due, WaitReason::HealthyTime);
             Some(vec![old, new])
         }
         None => Some(vec![old, new]),
@@ -119,7 +119,7 @@ pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>)
         match restart::decide_restart(service, tasks, builder.now) {
             RestartDecision::Never => {}
             RestartDecision::Wait(until) => {
-                builder.defer_until(HoldSubject::Slot(service.id, slot), until, HoldReason::Restart)
+                builder.defer_until(WaitSubject::Slot(service.id, slot), until, WaitReason::Restart)
             }
             RestartDecision::At(start) => {
                 let occupied = occupied.get_or_insert_with(|| builder.state().occupied_slots(service.id));
@@ -172,7 +172,7 @@ pub(crate) fn has_exited_early(state: &State, service: &Service, task: &Task) ->
 
 /// Starts prepared tasks whose start time has passed, if their slot is free or its current task is allowed to overlap
 /// with them. A task on a lost node waits until the node returns or the slot gets another task.
-pub(super) fn release(builder: &mut PlanBuilder, id: ServiceId) {
+pub(super) fn start_prepared_tasks(builder: &mut PlanBuilder, id: ServiceId) {
     let Some(service) = builder.state().service(id).cloned() else { return };
     let mut held: Vec<_> = builder.unsettled_slots(&service).values().flatten().cloned().collect();
     held.retain(|task| task.desired == Desired::Ready && task.is_live() && !builder.state().is_lost(task));
@@ -192,7 +192,7 @@ pub(super) fn release(builder: &mut PlanBuilder, id: ServiceId) {
     }
     for task in held {
         if task.start_at > builder.now {
-            builder.defer_until(HoldSubject::Slot(id, task.slot), task.start_at, HoldReason::Restart);
+            builder.defer_until(WaitSubject::Slot(id, task.slot), task.start_at, WaitReason::Restart);
         } else if occupied.insert(task.slot) {
             builder.set_desired_state(task.id, Desired::Running);
         }

@@ -13,7 +13,7 @@ use crate::model::{
     Availability, FailureAction, Node, Observed, OnNodeLoss, Service, Slot, Step, Task, TaskSpec, Transition,
 };
 use crate::model::{UpdateOrder, UpdateState, UpdateStatus, matching};
-use crate::plan::{HoldReason, HoldSubject, OccupiedSlots, PlanBuilder, StartSchedule};
+use crate::plan::{OccupiedSlots, PlanBuilder, StartSchedule, WaitReason, WaitSubject};
 use crate::scheduler;
 use crate::state::{Change, Rollback, State};
 use crate::time::Timestamp;
@@ -81,7 +81,7 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
             let is_trial = has_run && slot.tasks.iter().any(|task| task.observed == Observed::Starting);
             budget = budget.saturating_sub(usize::from(holds_up && (counts || is_trial)));
         } else {
-            builder.record_wait(HoldSubject::Slot(id, slot.slot), HoldReason::Turn);
+            builder.record_wait(WaitSubject::Slot(id, slot.slot), WaitReason::Turn);
         }
     }
     false
@@ -246,7 +246,7 @@ fn replace(
         _ => match restart::decide_restart(service, &tried, builder.now) {
             RestartDecision::At(start) => start,
             RestartDecision::Wait(until) => {
-                builder.defer_until(HoldSubject::Slot(service.id, leaving.slot), until, HoldReason::Restart);
+                builder.defer_until(WaitSubject::Slot(service.id, leaving.slot), until, WaitReason::Restart);
                 return false;
             }
             RestartDecision::Never => return false,
@@ -300,7 +300,7 @@ fn is_busy(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) ->
     let Some(running_at) = running_at else { return true };
     let due = running_at.after(service.active_update_config().delay_between_slots());
     if due > builder.now {
-        builder.defer_until(HoldSubject::Slot(service.id, new.slot), due, HoldReason::UpdateDelay);
+        builder.defer_until(WaitSubject::Slot(service.id, new.slot), due, WaitReason::UpdateDelay);
     }
     due > builder.now
 }
@@ -350,7 +350,7 @@ fn is_in_monitor_period(builder: &mut PlanBuilder, service: &Service, all: &Slot
     let first = all.values().flatten().filter(runs).filter_map(|task| task.status.running_at).min();
     match first.map(|first| first.after(update_config.monitor)).filter(|due| *due > builder.now) {
         Some(due) => {
-            builder.defer_until(HoldSubject::Service(service.id), due, HoldReason::MonitorPeriod);
+            builder.defer_until(WaitSubject::Service(service.id), due, WaitReason::MonitorPeriod);
             true
         }
         None => false,
@@ -359,7 +359,7 @@ fn is_in_monitor_period(builder: &mut PlanBuilder, service: &Service, all: &Slot
 
 /// The reason why an update cannot continue.
 struct UpdateFailure {
-    /// `due to …`
+    /// The cause, worded as `due to …`.
     reason: String,
     failed_task: Option<TaskId>,
     /// Whether the deadline passed without a failed task.
@@ -391,7 +391,7 @@ fn detect_failure(
         return None;
     }
     if due > builder.now {
-        builder.defer_until(HoldSubject::Service(service.id), due, HoldReason::Deadline);
+        builder.defer_until(WaitSubject::Service(service.id), due, WaitReason::Deadline);
         return None;
     }
     let deadline = service.active_update_config().progress_deadline;
@@ -561,7 +561,7 @@ fn complete_update(
         match progress_deadline(builder.state(), service, &status, all) {
             Some(due) if due <= builder.now => {}
             Some(due) => {
-                builder.defer_until(HoldSubject::Service(service.id), due, HoldReason::Deadline);
+                builder.defer_until(WaitSubject::Service(service.id), due, WaitReason::Deadline);
                 return false;
             }
             None => return false,
@@ -576,7 +576,7 @@ fn complete_update(
     if let Some(due) =
         newest.map(|at| at.after(service.active_update_config().monitor)).filter(|due| *due > builder.now)
     {
-        builder.defer_until(HoldSubject::Service(service.id), due, HoldReason::MonitorPeriod);
+        builder.defer_until(WaitSubject::Service(service.id), due, WaitReason::MonitorPeriod);
         return false;
     }
     let (state, message) = match status.state {
@@ -633,8 +633,8 @@ pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
         } else if for_others.is_none() {
             // The freed capacity could instead go to another slot of this service, which has been waiting longer
             // because its node is offline.
-            let gets_it = |task: &Arc<Task>| task.service == old.service && waits(&task);
-            let mut waiting = builder.state().unscheduled_tasks().filter(|task| gets_it(task));
+            let would_get_capacity = |task: &Arc<Task>| task.service == old.service && waits(&task);
+            let mut waiting = builder.state().unscheduled_tasks().filter(|task| would_get_capacity(task));
             let is_placed = |task: &Arc<Task>| trial.state().task(task.id).is_some_and(|t| t.node.is_some());
             for_others = waiting.any(is_placed).then_some(old);
         }

@@ -43,7 +43,7 @@ pub struct Problem {
     pub command: String,
 }
 
-message! {
+named_enum! {
     /// The severity of a problem.
     Severity {
         /// A service or the cluster does not work at all.
@@ -97,7 +97,7 @@ impl Subject {
 /// The problems of a cluster, worst first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Problems {
-    /// At most [`LISTED_MAX`].
+    /// The worst problems, up to [`LISTED_MAX`].
     pub listed: Vec<Problem>,
     /// Number of problems of each kind, including those that are not listed.
     pub counts: BTreeMap<Kind, usize>,

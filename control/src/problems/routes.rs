@@ -32,7 +32,7 @@ pub fn route_problems(state: &State, certificates: &[HostsCertificate], now: Tim
                 inspector.route_certificate(route).and_then(|it| it.order_record?.failure.as_ref()).is_some()
             };
             match inspector.route_problem(routed.service, route) {
-                // These are already reported for the service or for the ACME order.
+                // These problems are already reported for the service or for the ACME order.
                 None | Some(RouteProblem::NoReadyTask(_)) => {}
                 Some(RouteProblem::Certificate(_)) if has_failed_order() => {}
                 Some(problem) => rules.entry(problem).or_default().push(route.rule.to_string()),

@@ -27,7 +27,7 @@ const SLOW_START_THRESHOLD: Duration = Duration::from_secs(60);
 pub(super) struct SlotProblem {
     pub(super) kind: Kind,
     pub(super) since: Option<Timestamp>,
-    /// `web.1 has failed 3 times in a row: exited with code 3`
+    /// The description, such as `web.1 has failed 3 times in a row: exited with code 3`.
     pub(super) message: String,
     /// Whether none of the slot's tasks can get connections now.
     pub(super) is_down: bool,
@@ -128,7 +128,7 @@ impl<'a> SlotInspector<'a> {
     /// The slot's latest streak of unexpected exits under the service's current spec.
     fn failure_streak<'t>(&self, service: &Service, tasks: &'t [Arc<Task>]) -> Option<FailureStreak<'t>> {
         // Tasks with an earlier spec are ignored: an update stopped them, which is not a failure.
-        let of_now = |task: &&Arc<Task>| task.spec_version == service.spec_version;
+        let has_current_spec = |task: &&Arc<Task>| task.spec_version == service.spec_version;
         let failed = |task: &&Arc<Task>| match task.observed {
             Observed::Failed | Observed::Rejected => true,
             Observed::Completed => !service.spec.mode.is_job() && task.desired != Desired::Remove,
@@ -136,7 +136,7 @@ impl<'a> SlotInspector<'a> {
         };
         let stable =
             |task: &Task| task.status.running_at.is_some_and(|at| task.status.at.since(at) >= STABLE_UPTIME);
-        let mut ended = tasks.iter().rev().filter(of_now).filter(|task| !task.is_live());
+        let mut ended = tasks.iter().rev().filter(has_current_spec).filter(|task| !task.is_live());
         let last = ended.next().filter(failed)?;
         let mut streak = FailureStreak { count: 1, since: last.status.at, last_task: last };
         let mut ran_well = stable(last);

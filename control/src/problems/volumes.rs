@@ -86,7 +86,7 @@ fn volume_problems(state: &State, listed: &VolumeListing) -> Vec<Problem> {
     found
 }
 
-/// A service created before feature level 7 that may fail over to a node without the files of its host path.
+/// Reports a service created before feature level 7 that may fail over to a node without the files of its host path.
 fn unpinned_path_problem(state: &State, service: &Service) -> Option<Problem> {
     let spec = &service.spec;
     let is_exempt = spec.mode.is_global() || is_standalone(service) || spec.task.on_node_loss.is_some();

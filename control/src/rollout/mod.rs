@@ -23,7 +23,7 @@ const ATTEMPTS_MAX: u32 = 3;
 /// The log entry of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestCommit {
-    /// Its index.
+    /// The entry's index.
     Index(u64),
     /// The entry's timestamp. For a retried request, the state retains only this.
     At(Timestamp),
@@ -54,7 +54,7 @@ impl RequestCommit {
 pub struct AwaitedChange {
     /// The [version](RequestCommit::version) of the service after the change; 0 accepts any.
     pub version: u64,
-    /// Its revision after the change; 0 accepts any.
+    /// The service's revision after the change; 0 accepts any.
     pub revision: u64,
     /// When the wait began.
     pub started_at: Timestamp,
@@ -65,7 +65,7 @@ pub struct AwaitedChange {
 /// The stage of a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// It may still succeed by itself.
+    /// The rollout may still succeed without intervention.
     Converging,
     /// All tasks run, but not for long enough.
     Stabilizing,
@@ -81,7 +81,7 @@ pub enum Stage {
     RollingBack,
     /// The service runs its earlier spec again.
     RolledBack,
-    /// A later change has superseded it.
+    /// A later change has superseded the rollout.
     Superseded,
 }
 
@@ -92,7 +92,7 @@ pub struct Status {
     pub stage: Stage,
     /// The progress of the service's tasks.
     pub progress: ServiceProgress,
-    /// Why it has failed, or what it waits for; may be empty.
+    /// Why the rollout has failed, or what it is waiting for; may be empty.
     pub reason: String,
     /// When the stage can next change through the passage of time alone.
     pub next: Option<Timestamp>,
@@ -178,7 +178,7 @@ fn isolated_status(
         ConvergenceStatus::Settled => Stage::Succeeded,
         ConvergenceStatus::GivenUp => Stage::Failed,
         _ if has_running_container => Stage::Converging,
-        _ if must_complete && has_failed_often(state, service) => Stage::Failed,
+        _ if must_complete && has_exhausted_attempts(state, service) => Stage::Failed,
         ConvergenceStatus::Paused if update.is_some_and(|status| status.timed_out) => Stage::TimedOut,
         ConvergenceStatus::Paused if !must_complete => Stage::Paused,
         _ if overdue.is_some() => Stage::TimedOut,
@@ -211,7 +211,7 @@ fn has_running_container(state: &State, service: &Service) -> bool {
 }
 
 /// Whether a slot has exhausted the attempts that a deployment allows.
-fn has_failed_often(state: &State, service: &Service) -> bool {
+fn has_exhausted_attempts(state: &State, service: &Service) -> bool {
     let failed = state
         .tasks_of(service.id)
         .filter(|task| matches!(task.observed, Observed::Failed | Observed::Rejected));

@@ -13,9 +13,9 @@ const REASON_BYTES_MAX: usize = 512;
 
 /// The outcome of a release so far.
 enum ReleaseAssessment {
-    /// It is still in progress. The timestamp, if any, is when to reevaluate it even if the state is unchanged.
+    /// The release is in progress. The timestamp, if any, is when to reevaluate it even if the state is unchanged.
     Open(Option<Timestamp>),
-    /// It has finished, with this outcome and reason.
+    /// The release has finished, with this outcome and reason.
     Ended(ReleaseOutcome, String),
 }
 

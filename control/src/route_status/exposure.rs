@@ -28,7 +28,8 @@ pub(super) fn removed_protections(
     let current = all.iter().find(|routed| routed.service.id == service.id).map_or(&[][..], |it| &it.routes);
     let warnings = native.chain(labeled.routes).filter_map(|former| {
         let is_same = |it: &&Route| it.rule == former.rule && router_name(it) == router_name(&former);
-        let successor = current.iter().find(is_same).or_else(|| Some(open_route(&former, router)?.1))?;
+        let successor =
+            current.iter().find(is_same).or_else(|| Some(find_unprotected_route(&former, router)?.1))?;
         let lost: Vec<&str> =
             access_restrictions(&former).difference(&access_restrictions(successor)).copied().collect();
         (!lost.is_empty() && successor.reaches_tasks()).then(|| {
@@ -120,14 +121,14 @@ pub fn describe_settings_effects(
     let warnings =
         routes.filter(|(_, route)| route.blocked_reason().is_none()).filter_map(|(service, route)| {
             let was_protected = route.restricts_access()
-                && (route.condition().is_some() || open_route(route, &former).is_none());
+                && (route.condition().is_some() || find_unprotected_route(route, &former).is_none());
             let same = after
                 .iter()
                 .filter(|routed| routed.service.id == service.id)
                 .flat_map(|routed| &routed.routes);
             let remains =
                 same.into_iter().any(|it| it.rule == route.rule && it.condition() == route.condition());
-            let effect = match open_route(route, &router) {
+            let effect = match find_unprotected_route(route, &router) {
                 Some((open, _)) if was_protected && !(remains && route.condition().is_some()) => {
                     format!("loses its protection, and is served by {}", open.spec.name)
                 }
@@ -143,7 +144,7 @@ pub fn describe_settings_effects(
 }
 
 /// The unprotected route that serves another route's requests, if there is one.
-fn open_route<'a>(
+fn find_unprotected_route<'a>(
     route: &Route,
     router: &Router<(&'a Service, &'a Route)>,
 ) -> Option<(&'a Service, &'a Route)> {

@@ -21,22 +21,22 @@ use rswarm_routes::{EntryPoints, HostRule, Middleware, PathMatch, Redirect, Requ
 /// Why a route does not work.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum RouteProblem {
-    /// Its configuration cannot be applied.
+    /// The route's configuration cannot be applied.
     #[error("blocked: {0}")]
     Blocked(String),
-    /// It is listed, but gateways do not serve it.
+    /// The route is listed, but gateways do not serve it.
     #[error("not served: {0}")]
     NotServed(String),
-    /// Another service gets its requests.
+    /// Another service's route takes precedence.
     #[error("a route of service {0} takes precedence")]
     Outranked(String),
     /// An unprotected router gets requests that this route should protect.
     #[error("it protects nothing, because the unprotected {0} takes precedence; give it a higher priority")]
     Bypassed(String),
-    /// It redirects to itself.
+    /// The route redirects to itself.
     #[error("it redirects to itself; https:// before the host redirects HTTP to HTTPS")]
     RedirectLoop,
-    /// It rejects one particular request.
+    /// The route rejects the specific request being explained.
     #[error("the request gets {0}")]
     Rejected(&'static str),
     /// The service has no ready task, though it should.
@@ -54,16 +54,16 @@ pub enum RouteProblem {
     /// The port is closed in every ready task.
     #[error("no task of {0} listens on port {1} (or it is bound only to localhost)")]
     ClosedPort(String, u16),
-    /// Its certificate is missing or has expired.
+    /// The route's certificate is missing or has expired.
     #[error("{0}")]
     Certificate(String),
     /// A service publishes the gateways' port.
     #[error("service {0} publishes port {1}, so no route is served there")]
     PortTaken(String, u16),
-    /// It redirects to HTTPS, but no HTTPS route matches.
+    /// The route redirects to HTTPS, but no HTTPS route matches.
     #[error("it redirects to HTTPS, where no route matches")]
     NoHttpsRoute,
-    /// It is in maintenance mode.
+    /// The route is in maintenance mode.
     #[error("it is in maintenance mode")]
     Maintenance,
 }
@@ -71,15 +71,15 @@ pub enum RouteProblem {
 /// How one request is routed.
 #[derive(Clone, Debug)]
 pub struct RoutingExplanation<'a> {
-    /// The service that gets it.
+    /// The service that receives the request.
     pub service: &'a Service,
-    /// Its route.
+    /// The matching route.
     pub route: &'a Route,
-    /// Whether it uses TLS after any redirect.
+    /// Whether the request uses TLS after any redirect.
     pub uses_tls: bool,
-    /// Whether something other than this route redirects it to HTTPS first.
+    /// Whether something other than this route redirects the request to HTTPS first.
     pub is_redirected: bool,
-    /// The problem that it encounters.
+    /// The problem that the request encounters.
     pub problem: Option<RouteProblem>,
 }
 

@@ -26,7 +26,7 @@ impl NodeSet {
         task: &Task,
     ) -> Option<BetterNode> {
         let home = state.node_of_task(task)?;
-        // A node that accepts no new tasks keeps the ones it has.
+        // A node that accepts no new tasks keeps its existing tasks.
         if !home.accepts_tasks() {
             return None;
         }

@@ -23,7 +23,7 @@ pub(crate) struct BoundNodes {
     /// Advice for the user if the task waits.
     pub(super) fix_hint: String,
     /// Whether the task stays pending if none of these nodes can take it, instead of falling back to another node.
-    pub(super) is_only: bool,
+    pub(super) is_required: bool,
 }
 
 /// Whether a node that has a task's files also satisfies its constraints, which take precedence over data locality.
@@ -52,7 +52,7 @@ pub(crate) fn for_task(state: &State, task: &Task) -> Option<BoundNodes> {
             nodes: [node].into(),
             reason: None,
             fix_hint: String::new(),
-            is_only: true,
+            is_required: true,
         });
     }
     let is_single = |(used, volume): &&(&VolumeUse, &Arc<Volume>)| {
@@ -65,7 +65,7 @@ pub(crate) fn for_task(state: &State, task: &Task) -> Option<BoundNodes> {
     let others: Vec<&str> =
         task.spec.volumes().filter(|source| single.iter().all(|(used, _)| used.source != *source)).collect();
     let by_name = bind_by_volume_name(state, task, &others, &volumes);
-    if by_name.as_ref().is_some_and(|bound| bound.is_only) {
+    if by_name.as_ref().is_some_and(|bound| bound.is_required) {
         return by_name;
     }
     let first = placement_group::initial_home_candidates(state, task);
@@ -137,7 +137,7 @@ fn bind_by_volume_name(
             volumes.iter().filter(|(used, _)| is_heir(used) && sources.contains(&used.source.as_str()));
         let home = homes.find_map(|(_, volume)| Some((state.node(volume.home?)?, &volume.name)));
         return match home.filter(|(node, _)| satisfies_constraints(&task.spec.placement, node)) {
-            Some((node, name)) => Some(BoundNodes { is_only: waits, ..on(node, name) }),
+            Some((node, name)) => Some(BoundNodes { is_required: waits, ..on(node, name) }),
             None => bind_to_existing_copies(state, task, sources, waits),
         };
     };
@@ -166,7 +166,7 @@ pub(super) fn under_disk_pressure(state: &State, task: &Task) -> BTreeSet<NodeId
     }
     let waiting = state.tasks_of(task.service).filter(|other| other.node.is_none() && other.is_live());
     let homes = waiting.map(AsRef::as_ref).chain([task]).filter_map(|task| for_task(state, task));
-    let nodes = homes.filter(|home| home.is_only).flat_map(|home| home.nodes);
+    let nodes = homes.filter(|home| home.is_required).flat_map(|home| home.nodes);
     nodes.filter(|id| state.node(*id).is_some_and(|node| node.has_disk_pressure())).collect()
 }
 
@@ -212,12 +212,12 @@ fn bind_to_existing_copies(state: &State, task: &Task, sources: &[&str], waits: 
         best.entry((claim, strongest.count())).or_insert((BTreeSet::new(), name)).0.insert(node.id);
     }
     let ((claim, _), (mut nodes, volume)) = best.pop_last()?;
-    let mut is_only = waits && claim != VolumeAffinity::Reads;
+    let mut is_required = waits && claim != VolumeAffinity::Reads;
     if claim != VolumeAffinity::Owns {
         // Replicas are spread, each with the volume of its own node.
         let others = state.tasks_of(task.service).filter(|other| other.slot != task.slot);
         for other in others.filter(|other| other.desired != Desired::Remove) {
-            is_only = false;
+            is_required = false;
             if let Some(node) = other.node {
                 nodes.remove(&node);
             }
@@ -226,7 +226,7 @@ fn bind_to_existing_copies(state: &State, task: &Task, sources: &[&str], waits: 
     let names: Vec<&str> =
         nodes.iter().filter_map(|node| Some(state.node(*node)?.hostname.as_str())).collect();
     let reason = Some(format!("volume {volume} is on {}", names.join(", ")));
-    (!nodes.is_empty()).then(|| BoundNodes { nodes, reason, fix_hint: fix_hint(task), is_only })
+    (!nodes.is_empty()).then(|| BoundNodes { nodes, reason, fix_hint: fix_hint(task), is_required })
 }
 
 /// The local volumes of a task, with their names as the user wrote them.
@@ -244,12 +244,12 @@ pub(crate) fn volume_affinities(spec: &TaskSpec) -> impl Iterator<Item = (&str, 
 
 impl BoundNodes {
     fn restricted_to(nodes: impl IntoIterator<Item = NodeId>, reason: String, fix: String) -> Self {
-        Self { nodes: nodes.into_iter().collect(), reason: Some(reason), fix_hint: fix, is_only: true }
+        Self { nodes: nodes.into_iter().collect(), reason: Some(reason), fix_hint: fix, is_required: true }
     }
 
     /// Why a node cannot take the task because of its volumes.
     pub(super) fn filter_failure(&self, node: NodeId) -> Option<FilterFailure> {
-        let reason = self.reason.clone().filter(|_| self.is_only && !self.nodes.contains(&node))?;
+        let reason = self.reason.clone().filter(|_| self.is_required && !self.nodes.contains(&node))?;
         Some(if self.nodes.is_empty() {
             FilterFailure::NoHome(reason)
         } else {

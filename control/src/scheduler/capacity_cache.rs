@@ -33,8 +33,8 @@ impl CapacityCache {
         }
         self.accessed_at = now;
         // Failures expire with time, even if nothing else changes.
-        let blamed = self.capacities.values().filter(|capacity| capacity.has_recent_failures());
-        let mut stale: BTreeSet<NodeId> = blamed.map(|capacity| capacity.node.id).collect();
+        let with_failures = self.capacities.values().filter(|capacity| capacity.has_recent_failures());
+        let mut stale: BTreeSet<NodeId> = with_failures.map(|capacity| capacity.node.id).collect();
         for change in self.nodes.diff(state.node_map()) {
             let (old, new) = before_and_after(change);
             stale.extend(old.or(new).map(|node| node.id));

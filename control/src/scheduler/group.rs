@@ -57,7 +57,7 @@ struct HeapEntry {
 struct TopologyLeaf {
     /// The topology domain of these nodes in each of the group's columns.
     domains: Vec<u32>,
-    /// The leaf's branch on each level of spreading.
+    /// The leaf's branch at each spread preference level.
     branches: Vec<u32>,
     heap: BinaryHeap<Reverse<HeapEntry>>,
 }
@@ -92,7 +92,7 @@ pub(super) struct CandidateGroup {
     pub(super) ports: HostPorts,
     strategy: PlacementStrategy,
     /// The nodes under disk pressure to which waiting tasks of this group are bound.
-    full_homes: BTreeSet<NodeId>,
+    disk_pressure_nodes: BTreeSet<NodeId>,
     affinity_terms: Vec<AffinityTerm>,
     /// The node set's columns that this group uses.
     topology_columns: Vec<usize>,
@@ -138,7 +138,7 @@ impl CandidateGroup {
             spec_version: task.spec_version,
             ports: host_ports(service.map(AsRef::as_ref)),
             strategy: spec.placement.strategy.unwrap_or(node_set.strategy),
-            full_homes: bound_nodes::under_disk_pressure(state, task),
+            disk_pressure_nodes: bound_nodes::under_disk_pressure(state, task),
             spec,
             affinity_terms: terms,
             topology_columns: columns,
@@ -235,7 +235,7 @@ impl CandidateGroup {
     }
 
     fn check_eligibility(&self, capacity: &NodeCapacity) -> Option<FilterFailure> {
-        filter::check_eligibility(capacity, &self.spec, self.full_homes.contains(&capacity.node.id))
+        filter::check_eligibility(capacity, &self.spec, self.disk_pressure_nodes.contains(&capacity.node.id))
     }
 
     fn static_score(&self, capacity: &NodeCapacity) -> StaticScore {

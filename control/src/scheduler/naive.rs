@@ -40,7 +40,7 @@ pub(super) fn assignments(state: &State, now: Timestamp) -> Vec<Change> {
 }
 
 fn meets(node: &Node, constraint: &Constraint) -> bool {
-    let value = read(node, &constraint.key).to_lowercase();
+    let value = attribute_value(node, &constraint.key).to_lowercase();
     let wanted = |value: &String| match constraint.key {
         ConstraintKey::PlatformArch => value.replace("amd64", "x86_64").replace("arm64", "aarch64"),
         _ => value.to_lowercase(),
@@ -49,7 +49,7 @@ fn meets(node: &Node, constraint: &Constraint) -> bool {
     listed == (constraint.op == ConstraintOp::Equal)
 }
 
-fn read(node: &Node, key: &ConstraintKey) -> String {
+fn attribute_value(node: &Node, key: &ConstraintKey) -> String {
     match key {
         ConstraintKey::NodeId => node.id.to_string(),
         ConstraintKey::Hostname => node.hostname.clone(),
@@ -62,7 +62,7 @@ fn read(node: &Node, key: &ConstraintKey) -> String {
 }
 
 /// The nodes of the tasks of a service that are not being stopped.
-fn homes(state: &State, service: ServiceId) -> Vec<Arc<Node>> {
+fn task_nodes(state: &State, service: ServiceId) -> Vec<Arc<Node>> {
     let stays = |task: &&Arc<Task>| task.service == service && task.is_live() && task.is_wanted();
     let homes = state.tasks().filter(stays).filter_map(|task| state.node(task.node?));
     homes.filter(|node| !node.status.is_lost()).cloned().collect()
@@ -72,9 +72,9 @@ fn homes(state: &State, service: ServiceId) -> Vec<Arc<Node>> {
 fn tasks_in_domain(state: &State, node: &Node, service: ServiceId, over: Option<&ConstraintKey>) -> usize {
     let same = |other: &&Arc<Node>| match over {
         None => other.id == node.id,
-        Some(key) => read(other, key) == read(node, key),
+        Some(key) => attribute_value(other, key) == attribute_value(node, key),
     };
-    homes(state, service).iter().filter(same).count()
+    task_nodes(state, service).iter().filter(same).count()
 }
 
 fn live_tasks(state: &State, node: NodeId) -> Vec<Arc<Task>> {
@@ -143,7 +143,7 @@ fn can_run(state: &State, node: &Node, task: &Task) -> bool {
         && built
         && !tainted
         && equipped
-        && related(state, node, task)
+        && satisfies_affinities(state, node, task)
         && (placement.max_per_node == 0 || same < placement.max_per_node as usize)
         && fits
         && generic
@@ -151,7 +151,7 @@ fn can_run(state: &State, node: &Node, task: &Task) -> bool {
 }
 
 /// Whether the node satisfies the task's affinity rules, and other services' anti-affinity rules that target it.
-fn related(state: &State, node: &Node, task: &Task) -> bool {
+fn satisfies_affinities(state: &State, node: &Node, task: &Task) -> bool {
     let own = task.spec.placement.affinities.iter().filter(|rule| rule.weight.is_none()).all(|rule| {
         let target = state.service_by_name(&rule.service).map(|service| service.id);
         let there =
@@ -159,7 +159,7 @@ fn related(state: &State, node: &Node, task: &Task) -> bool {
         match rule.rule {
             AffinityRule::Apart => there == 0,
             AffinityRule::Together => {
-                there > 0 || target == Some(task.service) && homes(state, task.service).is_empty()
+                there > 0 || target == Some(task.service) && task_nodes(state, task.service).is_empty()
             }
         }
     });
@@ -197,8 +197,10 @@ fn score(state: &State, node: &Node, task: &Task, now: Timestamp) -> Score {
             }
             PlacementPreference::Spread(key) => {
                 keys.push(key);
-                let alike = |other: &&Arc<Node>| keys.iter().all(|key| read(other, key) == read(node, key));
-                levels.push(homes(state, task.service).iter().filter(alike).count());
+                let alike = |other: &&Arc<Node>| {
+                    keys.iter().all(|key| attribute_value(other, key) == attribute_value(node, key))
+                };
+                levels.push(task_nodes(state, task.service).iter().filter(alike).count());
             }
         }
     }

@@ -74,7 +74,7 @@ impl NodeCapacity {
         this
     }
 
-    /// The node without any task.
+    /// The capacity that the node would have with no tasks.
     pub(super) fn empty(node: &Arc<Node>) -> Self {
         Self {
             node: node.clone(),

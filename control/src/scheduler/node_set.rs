@@ -126,7 +126,7 @@ impl NodeSet {
         });
         let index = match at_home.min() {
             Some((_, index)) => index,
-            None if home.is_some_and(|home| home.is_only) => return None,
+            None if home.is_some_and(|home| home.is_required) => return None,
             None => {
                 let moves = self.moving_slots.contains(&(task.service, task.slot));
                 let elsewhere = if moves { group.best_node(&self.vacating_nodes) } else { None };
@@ -195,7 +195,7 @@ impl NodeSet {
                 .or_else(|| group.filter_failure(capacity, index))?;
             refusals.add(failure, capacity, &group.spec);
         }
-        refusals.fix_hint = home.filter(|home| home.is_only).map_or(String::new(), |home| home.fix_hint);
+        refusals.fix_hint = home.filter(|home| home.is_required).map_or(String::new(), |home| home.fix_hint);
         Some(refusals)
     }
 

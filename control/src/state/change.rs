@@ -254,7 +254,7 @@ declare! {
         pub message: String,
         /// The task whose failure caused it, if there was one.
         pub failed_task: Option<TaskId>,
-        /// Whether it was started automatically.
+        /// Whether the rollback was started automatically.
         pub automatic: bool,
     }
 }

@@ -34,7 +34,7 @@ impl UnusedPayloads {
 }
 
 impl State {
-    /// One secret, config or credential.
+    /// Looks up a secret, config or credential by ID.
     pub fn content(&self, id: ContentId) -> Option<&Arc<Content>> {
         self.contents.get(&id)
     }
@@ -51,12 +51,12 @@ impl State {
         from.take_while(move |((of, _), _)| *of == kind).filter_map(|(_, id)| self.contents.get(id))
     }
 
-    /// One payload.
+    /// Looks up a payload by ID.
     pub fn payload(&self, id: PayloadId) -> Option<&Arc<Payload>> {
         self.payloads.get(&id)
     }
 
-    /// The name of a service that uses a content, if there is one.
+    /// The name of a service that uses this secret or config, if any.
     pub fn service_using_content(&self, id: ContentId) -> Option<&str> {
         let file = self.content(id).map(|content| HttpReference::File(content.kind, content.name.clone()));
         let routes_use =
@@ -140,7 +140,7 @@ impl State {
         }
         needed.extend(self.releases().flat_map(|release| release.payload_ids()));
         needed.extend(self.pending_order_keys());
-        // Most tasks share the spec of the one before them.
+        // Consecutive tasks usually share one spec.
         let mut last = None;
         for task in self.tasks().filter(|task| task.is_live()) {
             if last.is_none_or(|last| !Arc::ptr_eq(last, &task.spec)) {

@@ -53,14 +53,14 @@ pub enum Subject {
     },
 }
 
-message! {
+named_enum! {
     /// An action on an object.
     Action {
-        /// It was created. For a container: its image and file systems are ready.
+        /// The object was created. For a container: its image and file systems are ready.
         Create = "create",
-        /// It was changed.
+        /// The object was changed.
         Update = "update",
-        /// It was removed.
+        /// The object was removed.
         Remove = "remove",
         /// A task was assigned to a node.
         Assign = "assign",

@@ -12,7 +12,7 @@ impl State {
         self.http_references.keys()
     }
 
-    /// Whether the routes of any service refer to this.
+    /// Whether any service's routes contain this reference.
     pub fn has_http_reference(&self, reference: &HttpReference) -> bool {
         self.http_references.contains_key(reference)
     }

@@ -187,7 +187,7 @@ impl State {
         self.cluster.as_ref().map_or(0, |cluster| cluster.id_seed)
     }
 
-    /// One node.
+    /// Looks up a node by ID.
     pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {
         self.nodes.get(&id)
     }
@@ -202,7 +202,7 @@ impl State {
         self.removed_nodes.get(&id).copied()
     }
 
-    /// One service.
+    /// Looks up a service by ID.
     pub fn service(&self, id: ServiceId) -> Option<&Arc<Service>> {
         self.services.get(&id)
     }
@@ -217,7 +217,7 @@ impl State {
         self.services.keys().chain(self.tasks_by_service.keys()).copied().collect()
     }
 
-    /// One network.
+    /// Looks up a network by ID.
     pub fn network(&self, id: NetworkId) -> Option<&Arc<Network>> {
         self.networks.get(&id)
     }
@@ -232,7 +232,7 @@ impl State {
         self.network_names.get(name).and_then(|id| self.networks.get(id))
     }
 
-    /// One task.
+    /// Looks up a task by ID.
     pub fn task(&self, id: TaskId) -> Option<&Arc<Task>> {
         self.tasks.get(&id)
     }

@@ -1,4 +1,4 @@
-//! The releases of sets in the state.
+//! State accessors for the releases of apply sets.
 
 use super::State;
 use crate::model::Release;
@@ -12,7 +12,7 @@ impl State {
         self.releases.range(all).map(|(_, release)| release).collect()
     }
 
-    /// Adds a release, and drops the oldest if there are too many of its owner.
+    /// Adds a release, and drops the owner's oldest release if the owner has too many.
     pub(super) fn put_release(&mut self, mut release: Arc<Release>) {
         let owner = release.set.owner.clone();
         if let Some(last) = self.releases_of(&owner).last() {

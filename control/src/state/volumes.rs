@@ -1,4 +1,4 @@
-//! Volumes and their copies, in the state.
+//! State accessors for volumes and their copies.
 
 use super::State;
 use crate::ids::NodeId;
@@ -24,7 +24,10 @@ impl State {
     }
 
     /// The volumes whose names start with `prefix`.
-    pub(crate) fn volumes_named_like<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<Volume>> {
+    pub(crate) fn volumes_with_prefix<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Volume>> {
         let from = self.cluster_volumes.range(prefix.to_owned()..).map(|(_, volume)| volume);
         from.take_while(move |volume| volume.name.starts_with(prefix))
     }

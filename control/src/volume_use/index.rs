@@ -172,7 +172,7 @@ impl VolumeIndex {
         let has_anonymous = anonymous_prefix(service, Slot::Replica(0)).is_some_and(|prefix| {
             let of_service = &prefix[..prefix.len() - 8];
             self.copied_with_prefix(of_service).next().is_some()
-                || state.volumes_named_like(of_service).next().is_some()
+                || state.volumes_with_prefix(of_service).next().is_some()
         });
         if !has_anonymous && !service.spec.task.mounts().any(may_have_data) {
             return;

@@ -68,7 +68,7 @@ pub(crate) fn slot_uses(state: &State, service: &Service, spec: &TaskSpec, slot:
     }
     if let Some(prefix) = anonymous_prefix(service, slot) {
         uses.extend(
-            state.volumes_named_like(&prefix).filter_map(|volume| anonymous_volume_use(&volume.name, slot)),
+            state.volumes_with_prefix(&prefix).filter_map(|volume| anonymous_volume_use(&volume.name, slot)),
         );
     }
     uses
@@ -103,7 +103,7 @@ pub(crate) fn anonymous_prefix(service: &Service, slot: Slot) -> Option<String> 
 pub(crate) fn has_anonymous(state: &State, task: &Task) -> bool {
     let prefix = state.service(task.service).and_then(|service| anonymous_prefix(service, task.slot));
     prefix.is_some_and(|prefix| match task.slot {
-        Slot::Replica(_) => state.volumes_named_like(&prefix).next().is_some(),
+        Slot::Replica(_) => state.volumes_with_prefix(&prefix).next().is_some(),
         Slot::Node(node) => state.reported_copies(node).iter().any(|copy| copy.name.starts_with(&prefix)),
     })
 }
@@ -191,12 +191,12 @@ impl Volume {
         reported.chain([self.generation, self.aborted]).max().unwrap_or(0).saturating_add(1).max(now.0)
     }
 
-    /// The volume with a new generation on `home`.
+    /// Places the volume on `home` with a new generation.
     pub(crate) fn with_new_home(self, home: NodeId, copies: &NodeCopies, now: Timestamp) -> Self {
         Self { generation: self.next_generation(copies, now), ..self.with_restored_home(home, now) }
     }
 
-    /// The volume with its present generation on `home`.
+    /// Places the volume on `home` and keeps its current generation.
     pub(crate) fn with_restored_home(self, home: NodeId, now: Timestamp) -> Self {
         let (scope, state, former_home) = (VolumeScope::Single, VolumeState::Placed, String::new());
         Self { scope, state, home: Some(home), placed_at: now, former_home, has_group: false, ..self }

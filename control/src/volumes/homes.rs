@@ -14,10 +14,10 @@ use crate::volume_use::{NodeCopies, VolumeIndex, VolumeSlot, colocation_conflict
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The most transitions that one volume can need at once.
+/// Maximum number of consecutive state transitions that one volume can need.
 const TRANSITIONS_MAX: usize = 6;
 
-/// The known facts about one volume.
+/// The inputs for reconciling one volume.
 struct VolumeContext<'a> {
     state: &'a State,
     index: &'a VolumeIndex,
@@ -45,7 +45,10 @@ pub(super) fn reconcile(builder: &mut PlanBuilder, index: &VolumeIndex, name: &s
     volume.kind = written().unwrap_or(volume.kind);
     let mut restart = false;
     for _ in 0..TRANSITIONS_MAX {
-        let Some((next, restarts)) = facts.next(&volume).filter(|(next, _)| *next != volume) else { break };
+        let Some((next, restarts)) = facts.next_transition(&volume).filter(|(next, _)| *next != volume)
+        else {
+            break;
+        };
         (volume, restart) = (next, restart || restarts);
     }
     volume.has_group = volume.state == VolumeState::Unplaced && facts.member_slots().nth(1).is_some();
@@ -78,7 +81,7 @@ impl Volume {
 }
 
 impl VolumeContext<'_> {
-    fn next(&self, volume: &Volume) -> Option<VolumeTransition> {
+    fn next_transition(&self, volume: &Volume) -> Option<VolumeTransition> {
         let volume = volume.clone();
         match (volume.scope, volume.state) {
             (VolumeScope::Shared, _) if self.state.nodes().any(|node| self.is_shared_on(node)) => None,

@@ -84,7 +84,7 @@ pub(crate) fn reconcile_volumes(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
         homes::reconcile(builder, &index, name);
     }
     moves::advance(builder, &index);
-    moves::begin(builder, &index);
+    moves::start_needed_moves(builder, &index);
     for name in names.into_iter().filter(|name| before.get(*name) != builder.state().volume(name)) {
         affected.extend(index.users(name).map(|(unit, _)| unit.service.id));
         // A task with an earlier spec may have been waiting for a lost home node.

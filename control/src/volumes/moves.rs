@@ -59,7 +59,7 @@ pub(super) fn advance(builder: &mut PlanBuilder, index: &VolumeIndex) {
 }
 
 /// Moves the groups whose tasks cannot start or be updated where their volumes are.
-pub(super) fn begin(builder: &mut PlanBuilder, index: &VolumeIndex) {
+pub(super) fn start_needed_moves(builder: &mut PlanBuilder, index: &VolumeIndex) {
     let mut seen = BTreeSet::new();
     for unit in index.slots.iter().filter(|unit| unit.is_active()) {
         let state = builder.state();
@@ -187,7 +187,7 @@ fn target_rejection_reason(state: &State, units: &[&VolumeSlot], target: &Arc<No
     outdated_node_reason(target).or_else(|| placement_group::rejection_reason(state, units, target))
 }
 
-/// The node that has some of the volumes already, or else the one with the fewest tasks.
+/// Chooses the node that already has some of the volumes, or else the node with the fewest tasks.
 fn choose_target<'a>(
     state: &'a State,
     units: &[&VolumeSlot],

@@ -20,7 +20,7 @@ const WARNINGS_MAX: usize = 5;
 /// Warns about volume data that a service's tasks cannot reach, now or at all, because it is on nodes that are down or
 /// that the service cannot use. Warnings that already applied to the previous spec, `before`, are omitted.
 pub fn missing_data_warnings(state: &State, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Vec<String> {
-    if state.feature_level() >= level::VOLUME_OBJECTS && follows_one_copy(spec) {
+    if state.feature_level() >= level::VOLUME_OBJECTS && tracks_current_copies(spec) {
         return Vec::new();
     }
     let existing = before.map(|before| unreachable_volumes(state, before)).unwrap_or_default();
@@ -91,7 +91,7 @@ fn anonymous_volume_warnings(state: &State, service: &Service) -> Vec<String> {
             format!("{name} loses the files in {target} with each task; name the volume to keep them")
         })
         .collect();
-    if state.volumes_named_like(&format!("{:016x}", service.id.0)).next().is_some() {
+    if state.volumes_with_prefix(&format!("{:016x}", service.id.0)).next().is_some() {
         warnings.push(format!(
             "only `rswarm up` keeps anonymous volumes: the next task of {name} gets empty ones"
         ));
@@ -153,7 +153,7 @@ fn use_warning(state: &State, index: &VolumeIndex, unit: &VolumeSlot, used: &Vol
 }
 
 /// Whether the cluster keeps track of the current copy of each of a service's volumes.
-fn follows_one_copy(spec: &ServiceSpec) -> bool {
+fn tracks_current_copies(spec: &ServiceSpec) -> bool {
     let is_alone = spec.mode.is_job() || spec.mode.replicas().is_some_and(|replicas| replicas <= 1);
     volume_affinities(&spec.task)
         .all(|(source, claim)| !source.contains(".Node.") && (is_alone || claim == VolumeAffinity::Owns))

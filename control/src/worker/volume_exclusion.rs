@@ -77,7 +77,7 @@ pub(super) fn must_wait_for_writer(
 }
 
 /// Starts tasks that were waiting for another task to exit.
-pub(super) fn next(
+pub(super) fn start_waiting_tasks(
     node: NodeId,
     lease: Lease,
     assigned: &BTreeMap<TaskId, AssignedTask>,

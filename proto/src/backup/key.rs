@@ -9,7 +9,7 @@ use std::fmt;
 use std::str::FromStr;
 
 const PREFIX: &str = "RSWKEY-1-";
-/// 256 bits in base 36.
+/// The length of a 256-bit key in base 36.
 const KEY_CHARS: usize = 50;
 
 /// The Argon2id cost parameters: RFC 9106's second recommended option.

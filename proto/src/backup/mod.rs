@@ -22,7 +22,7 @@ use rswarm_control::state::State;
 use std::io::{self, Read, Write};
 
 const MAGIC: &[u8; 8] = b"RSWBACK\n";
-/// The format of the chunks' content.
+/// The format version of the chunks' content.
 pub const FORMAT: u32 = 1;
 /// The version of this binary.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -49,7 +49,7 @@ pub enum InvalidBackup {
     Damaged {
         /// The position in the file.
         at: u64,
-        /// The fault at that position.
+        /// What is wrong at that position.
         what: String,
     },
     /// The file is incomplete.
@@ -269,7 +269,7 @@ struct ChunkDecryptor<'a> {
 }
 
 impl ChunkDecryptor<'_> {
-    fn next(&mut self) -> io::Result<()> {
+    fn read_chunk(&mut self) -> io::Result<()> {
         let at = self.reader.offset;
         let damaged = |what: &str| InvalidBackup::Damaged { at, what: what.into() };
         let mut length = [0; 4];
@@ -320,7 +320,7 @@ impl Read for ChunkDecryptor<'_> {
             if self.ended {
                 return Ok(0);
             }
-            self.next()?;
+            self.read_chunk()?;
         }
         let length = out.len().min(self.plaintext_range.len());
         out[..length]

@@ -5,7 +5,7 @@ use crate::v1 as pb;
 use rswarm_control::model::{Propagation, Resources, Swap, VolumeScope, VolumeSpec};
 use std::collections::BTreeMap;
 
-/// Docker's name; empty for the default.
+/// Encoded as Docker's name for the mode; empty for the default.
 impl OnWire<String> for Propagation {
     fn to_wire(&self) -> String {
         if *self == Self::Private { String::new() } else { self.name().into() }
@@ -21,7 +21,7 @@ impl OnWire<String> for Propagation {
     }
 }
 
-/// Empty unless a scope is declared.
+/// Encoded as an empty string unless a scope is declared.
 impl OnWire<String> for VolumeScope {
     fn to_wire(&self) -> String {
         if *self == Self::Auto { String::new() } else { self.word().into() }

@@ -35,7 +35,7 @@ impl OnWire<Option<String>> for OnChange {
     }
 }
 
-/// Messages with bytes that are never printed.
+/// Implements a redacting `Debug` for messages that contain secret data.
 macro_rules! opaque {
     ($($message:ident),+) => {$(
         impl fmt::Debug for pb::$message {

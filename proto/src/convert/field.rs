@@ -25,7 +25,7 @@ pub(crate) fn field<M: OnWire<W>, W>(name: &str, wire: W) -> Result<M, Invalid> 
     M::from_wire(wire).map_err(|error| error.within_field(name))
 }
 
-/// Types whose wire form is the type itself.
+/// Implements [`OnWire`] for types whose wire form is the type itself.
 macro_rules! plain {
     ($($type:ty),+) => {$(
         impl OnWire<$type> for $type {
@@ -41,7 +41,7 @@ macro_rules! plain {
 }
 plain!(bool, i32, u32, u64, String);
 
-/// Types that are encoded as strings. An empty string is a missing value.
+/// Implements [`OnWire`] for types that are encoded as strings. An empty string is a missing value.
 macro_rules! texts {
     ($($type:ty),+) => {$(
         impl OnWire<String> for $type {
@@ -71,7 +71,7 @@ macro_rules! texts {
 texts!(ClusterId, ContentId, NetworkId, NodeId, PayloadId, ServiceId, TaskId);
 texts!(AddressBlock, Constraint, IpAddr, Ipv4Addr, PlacementPreference, Subnet, Taint, Toleration);
 
-/// Types that are encoded as numbers, with a conversion function for each direction.
+/// Implements [`OnWire`] for types that are encoded as numbers, given a conversion function for each direction.
 macro_rules! numbers {
     ($($type:ty = $wire:ty: $to:expr, $from:expr;)+) => {$(
         impl OnWire<$wire> for $type {
@@ -104,7 +104,7 @@ numbers! {
     };
 }
 
-/// Integer types that are smaller than any Protobuf type.
+/// Implements [`OnWire`] for integer types that are smaller than any Protobuf type.
 macro_rules! small {
     ($($type:ty),+) => {$(
         impl OnWire<u32> for $type {
@@ -141,7 +141,7 @@ impl OnWire<String> for Box<str> {
     }
 }
 
-/// Smart pointers, which are encoded as their contents.
+/// Implements [`OnWire`] for smart pointers, which are encoded as their contents.
 macro_rules! pointers {
     ($($pointer:ident),+) => {$(
         impl<M: OnWire<W>, W> OnWire<W> for $pointer<M> {

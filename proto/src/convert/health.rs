@@ -33,7 +33,7 @@ impl TryFrom<pb::Probe> for Probe {
     }
 }
 
-/// The probe, and whether the image's check is disabled.
+/// Encoded as the probe and a flag that disables the image's check.
 impl OnWire<(Option<pb::Probe>, bool)> for HealthTest {
     fn to_wire(&self) -> (Option<pb::Probe>, bool) {
         match self {

@@ -1,4 +1,4 @@
-//! Subnets.
+//! Conversions for subnets.
 
 use super::{Invalid, Problem, nested};
 use crate::v1 as pb;

@@ -1,4 +1,4 @@
-//! Generic resources of nodes.
+//! Conversions for the generic resources of nodes.
 
 use super::{Invalid, OnWire, Problem};
 use rswarm_control::model::{GenericResources, format_generic_resources, parse_node_resources};

@@ -1,4 +1,4 @@
-//! Placement rules.
+//! Conversions for placement rules.
 
 use super::{Invalid, OnWire, Problem, field, nested};
 use crate::v1 as pb;

@@ -19,7 +19,7 @@ impl OnWire<(Vec<String>, Vec<String>, Vec<String>)> for DnsConfig {
     }
 }
 
-/// The custom seccomp profile; empty if filtering is disabled.
+/// Encoded as the custom seccomp profile; empty if filtering is disabled.
 impl OnWire<Option<String>> for Seccomp {
     fn to_wire(&self) -> Option<String> {
         match self {
@@ -38,7 +38,7 @@ impl OnWire<Option<String>> for Seccomp {
     }
 }
 
-/// Whether the container's own API socket allows changes.
+/// Encoded as a flag that is set if the container's dedicated API socket allows writes.
 impl OnWire<Option<bool>> for ApiSocket {
     fn to_wire(&self) -> Option<bool> {
         match self {
@@ -57,7 +57,7 @@ impl OnWire<Option<bool>> for ApiSocket {
     }
 }
 
-/// Whether the container has a user namespace of its own.
+/// Encoded as a flag that is set if the container has its own user namespace.
 impl OnWire<bool> for Userns {
     fn to_wire(&self) -> bool {
         *self == Self::Auto

@@ -171,7 +171,7 @@ impl OnWire<(i32, i32)> for Step {
     }
 }
 
-/// Whether the task's node reported the change.
+/// Encoded as a flag that is set if the task's node reported the change.
 impl OnWire<bool> for Actor {
     fn to_wire(&self) -> bool {
         *self == Self::Node

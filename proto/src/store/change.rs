@@ -20,7 +20,7 @@ messages! {
     }
 }
 
-/// A request's id, of 16 bytes.
+/// Encoded as 16 bytes.
 impl OnWire<Bytes> for RequestId {
     fn to_wire(&self) -> Bytes {
         Bytes::copy_from_slice(&self.0.to_be_bytes())

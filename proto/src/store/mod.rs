@@ -12,7 +12,7 @@ use bytes::Bytes;
 use prost::Message;
 use rswarm_control::{Proposal, Timestamp};
 
-/// The format of proposals.
+/// The format version of proposals.
 pub const PROPOSAL_FORMAT: u32 = 1;
 
 /// The error for bytes that are not a proposal.

@@ -21,7 +21,7 @@ pub(super) fn parse_basic_auth(options: &mut Options<'_>) -> Result<Middleware, 
 }
 
 pub(super) fn forward_auth(options: &mut Options<'_>) -> Result<Middleware, String> {
-    // These need no action: the gateway sets forwarding headers itself, streams bodies and preserves `Location`.
+    // Ignore these options: the gateway sets forwarding headers itself, streams bodies and preserves `Location`.
     for satisfied in ["trustforwardheader", "maxresponsebodysize", "maxbodysize", "preservelocationheader"] {
         options.raw(satisfied);
     }

@@ -3,13 +3,13 @@
 use super::options::Options;
 use crate::{Cors, HeaderChanges, Middleware, Pattern};
 
-/// Flags, with the response header and the value that they set.
+/// Boolean options, each with the response header and value that it sets.
 const FLAG_HEADERS: [(&str, &str, &str); 3] = [
     ("framedeny", "x-frame-options", "DENY"),
     ("contenttypenosniff", "x-content-type-options", "nosniff"),
     ("browserxssfilter", "x-xss-protection", "1; mode=block"),
 ];
-/// Options whose value is that of a response header.
+/// Options whose value is copied into a response header.
 const VALUE_HEADERS: [(&str, &str); 7] = [
     ("customframeoptionsvalue", "x-frame-options"),
     ("contentsecuritypolicy", "content-security-policy"),

@@ -26,7 +26,7 @@ const CHAIN_MAX: usize = 100;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MiddlewareDefinition {
     steps: Vec<Middleware>,
-    /// The names of the middlewares that follow.
+    /// The names of the middlewares that this definition chains to.
     chain: Vec<String>,
     is_new: bool,
 }

@@ -42,7 +42,7 @@ pub struct Context<'a> {
     /// The cluster's settings. `None` means that labels were enabled under release b9d63a4a, so only the routers that
     /// it supported are served.
     pub settings: Option<&'a LabelSettings>,
-    /// The port for routers that name none; 0 if it is not known.
+    /// The port for routers that do not specify a port; 0 if it is not known.
     pub default_port: u16,
 }
 
@@ -51,7 +51,7 @@ pub struct Context<'a> {
 pub struct LabelRoutes {
     /// The routes, in the order of their routers' names.
     pub routes: Vec<Route>,
-    /// The labels without an effect.
+    /// Warnings about labels that have no effect.
     pub warnings: Vec<Warning>,
 }
 
@@ -139,7 +139,7 @@ pub fn read(labels: &Labels, context: &Context<'_>, shared: &Definitions) -> Lab
         let blocked = Middleware::Blocked(format!("the labels have more than {ROUTES_MAX} routes"));
         routes.iter_mut().for_each(|route| route.middlewares = vec![blocked.clone()]);
     }
-    routers::release_restrictions(&mut routes, &routers);
+    routers::enable_restricting_routers(&mut routes, &routers);
     LabelRoutes { routes, warnings }
 }
 
@@ -152,7 +152,7 @@ fn is_traefik(label: &str) -> bool {
 struct LabelGroups<'a> {
     routers: BTreeMap<String, Options<'a>>,
     services: BTreeMap<String, Options<'a>>,
-    /// By name and kind.
+    /// The options of each middleware, keyed by its name and kind.
     middlewares: BTreeMap<(String, String), Options<'a>>,
     others: Options<'a>,
     /// A misspelled label below `traefik.http`. Traefik then ignores the whole service.

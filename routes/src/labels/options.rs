@@ -13,12 +13,12 @@ impl<'a> Options<'a> {
         self.0.insert(name.to_owned(), (label, value));
     }
 
-    /// The value as it was written.
+    /// Removes an option and returns its value as written.
     pub(super) fn raw(&mut self, name: &str) -> Option<&'a str> {
         self.0.remove(name).map(|(_, value)| value)
     }
 
-    /// The value, or an empty string.
+    /// Removes an option and returns its value, or an empty string if it is not set.
     pub(super) fn text(&mut self, name: &str) -> &'a str {
         self.raw(name).unwrap_or_default().trim()
     }

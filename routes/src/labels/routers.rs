@@ -51,7 +51,7 @@ impl Router {
         let is_tls = tls == Ok(Some(true)) || tls != Ok(Some(false)) && options.has_prefix("tls.");
         let tls_options = check_tls_options(options, settings);
         let mut template = Route::new(Rule { host: HostRule::Any, path: PathRule::default() }, 0);
-        let (backend, is_new) = connect(name, options, settings, scope, &mut template);
+        let (backend, is_new) = set_backend_and_middlewares(name, options, settings, scope, &mut template);
         let names = options.list("entrypoints");
         let listed = ListedEntryPoints::new(&names, settings);
         // Release b9d63a4a served a router that lists only port 80 over plain HTTP, even with `tls`.
@@ -129,7 +129,7 @@ impl Router {
 }
 
 /// Enables held routers that merely add access restrictions to requests already routed to the same service port.
-pub(super) fn release_restrictions(routes: &mut [Route], routers: &[Router]) {
+pub(super) fn enable_restricting_routers(routes: &mut [Route], routers: &[Router]) {
     let only_held = routers.iter().filter(|router| router.is_only_held);
     let names: Vec<&String> =
         only_held.filter_map(|router| Some(&router.template.router.as_ref()?.name)).collect();
@@ -152,7 +152,7 @@ pub(super) fn release_restrictions(routes: &mut [Route], routers: &[Router]) {
     }
 }
 
-/// Whether Traefik knows this option of routers.
+/// Whether this is a valid Traefik router option.
 pub(super) fn is_option(name: &str) -> bool {
     let simple = ["entrypoints", "middlewares", "parentrefs", "priority", "rule", "rulesyntax", "service"];
     simple.contains(&name)
@@ -163,7 +163,7 @@ pub(super) fn is_option(name: &str) -> bool {
 
 /// Sets a route's backend and middlewares. Returns two flags: whether release b9d63a4a lacked support for the backend
 /// (an error if there is no backend), and whether it lacked support for any middleware.
-fn connect(
+fn set_backend_and_middlewares(
     name: &str,
     options: &mut Options<'_>,
     settings: &LabelSettings,

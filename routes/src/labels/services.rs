@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 /// The name of the sticky cookie unless the labels give one.
 const DEFAULT_COOKIE: &str = "_task";
 
-/// A port of the tasks.
+/// A Traefik service: the task port that routers forward to, with its settings.
 #[derive(Clone)]
 pub(super) struct Backend {
     pub(super) target: Target,

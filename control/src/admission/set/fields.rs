@@ -24,7 +24,7 @@ macro_rules! take {
     };
 }
 
-/// Every field by its name. A service's name, mode and image are always declared.
+/// The name and copy function of each field. A service's name, mode and image are always declared.
 const FIELDS: &[(&str, CopyFieldFn)] = &[
     ("labels", take!(spec labels)),
     ("replicas", |from, into| {

@@ -16,7 +16,7 @@ pub(super) enum DependencyGating {
     All(DataPolicy),
     /// Only new services.
     NewServices,
-    /// None.
+    /// No service waits.
     None,
 }
 
@@ -90,7 +90,7 @@ fn rewrite_as_pending(
                 let (old, pending) = &next[&service];
                 let mut own = if waits(&service) { Vec::new() } else { vec![change] };
                 if !is_same(&service) {
-                    own.push(pending::set(old, &own, pending.clone()));
+                    own.push(pending::set_pending_change(old, &own, pending.clone()));
                 }
                 rewritten.append(&mut own);
                 updated.insert(service);
@@ -114,7 +114,11 @@ fn rewrite_as_pending(
     }
     // These services keep their current specs, so only their pending specs are dropped.
     let reverted = next.values().filter(|(old, _)| !updated.contains(&old.id));
-    reverted.map(|(old, _)| pending::set(old, &[], None)).chain(rewritten).chain(last).collect()
+    reverted
+        .map(|(old, _)| pending::set_pending_change(old, &[], None))
+        .chain(rewritten)
+        .chain(last)
+        .collect()
 }
 
 /// Whether an update changes what a service runs, or where its clients reach it.

@@ -108,7 +108,7 @@ fn plan_release(
     changes.extend(super::pending::cancel_dependents(&after, changed, |it| {
         !named.contains(it.spec.name.as_str())
     }));
-    if changes.iter().any(|change| !compose::is_takeover(state, change)) {
+    if changes.iter().any(|change| !compose::is_adoption_only(state, change)) {
         let record = release::record(state, &after, set, rollback_to, now);
         changes.push(Change::AddRelease(Box::new(record)));
     }
@@ -166,7 +166,7 @@ fn coalesce_updates(before: &State, changes: Vec<Change>) -> Vec<Change> {
     let retained = changes.into_iter().enumerate().filter_map(|(at, mut change)| {
         match &mut change {
             Change::UpdateService { service, .. } if last[service] != at => return None,
-            // The version before all of the dropped updates.
+            // Expect the version that the service had before any of the dropped updates.
             Change::UpdateService { service, version, .. } => {
                 *version = before.service(*service)?.meta.version
             }

@@ -43,7 +43,7 @@ impl OwnedObjects {
         objects_by_owner(state).remove(owner).unwrap_or_default()
     }
 
-    /// Only the objects that a set has declared.
+    /// Keeps only the objects that an apply set has declared.
     pub(super) fn only_declared(mut self) -> Self {
         self.services.retain(|service| service.declaration.is_some());
         self.networks.retain(|network| network.declaration.is_some());

@@ -69,7 +69,7 @@ pub(super) fn record(
     set.compose.iter_mut().for_each(|compose| compose.anonymous_generation = 0);
     let last = before.releases_of(&set.owner).pop();
     if let Some(last) = last {
-        add_unnamed(&mut set, &last.set, after);
+        add_omitted_objects(&mut set, &last.set, after);
         replace_failed(&mut set.services[named..], before, last);
     }
     let unnamed = set.services[named..].iter().map(|service| service.spec.name.clone()).collect();
@@ -93,7 +93,7 @@ pub(super) fn record(
 
 /// Adds objects from the last release that `set` omits but did not prune. Otherwise a rollback to this release would
 /// remove them.
-fn add_unnamed(set: &mut DeclaredSet, last: &DeclaredSet, after: &State) {
+fn add_omitted_objects(set: &mut DeclaredSet, last: &DeclaredSet, after: &State) {
     let mut owned = OwnedObjects::for_owner(after, &set.owner);
     let named: BTreeSet<&String> = set.services.iter().map(|service| &service.spec.name).collect();
     owned.services.retain(|existing| !named.contains(&existing.spec.name));

@@ -1,11 +1,11 @@
-//! The changes that a set has made, object by object.
+//! The per-object results of applying a set.
 
 use super::OwnedObjects;
 use crate::model::{DeclaredSet, Meta, Service};
 use crate::state::State;
 use std::collections::BTreeSet;
 
-message! {
+named_enum! {
     /// What happened to an object.
     Done {
         /// The object is new.
@@ -30,7 +30,7 @@ pub struct ObjectOutcome {
     pub name: String,
     /// The object's id.
     pub id: String,
-    /// Its change.
+    /// What happened to the object.
     pub change: Done,
 }
 

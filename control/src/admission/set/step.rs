@@ -20,7 +20,7 @@ pub(super) struct ApplyContext<'a> {
     set: &'a DeclaredSet,
     /// The owner's latest release.
     last_release: Option<&'a Arc<Release>>,
-    /// The services that other services wait on to complete.
+    /// The services whose completion other services wait for.
     awaited_services: BTreeSet<&'a str>,
     /// The static addresses of the set's services. They must not be allocated as virtual IPs.
     static_addresses: BTreeSet<std::net::Ipv4Addr>,
@@ -82,7 +82,7 @@ pub(super) fn ordered_steps<'a>(set: &'a DeclaredSet, owned: &OwnedObjects) -> V
     steps
 }
 
-/// The services of a set, each after those on which it depends.
+/// The services of a set, sorted so that dependencies come first.
 fn in_dependency_order(set: &DeclaredSet) -> Vec<&DeclaredService> {
     let by_name: BTreeMap<&str, _> = set.services.iter().map(|it| (it.spec.name.as_str(), it)).collect();
     let (order, cyclic) =
@@ -171,7 +171,7 @@ fn declare_network(
 /// The first immutable property of an existing network that differs from the spec. The prefix length is ignored,
 /// because it only selects the subnet of a new network.
 fn immutable_conflict(network: &Network, spec: &NetworkSpec) -> Option<(&'static str, String, String)> {
-    fn other<T: PartialEq + ToString>(
+    fn mismatch<T: PartialEq + ToString>(
         what: &'static str,
         has: T,
         requested: Option<T>,
@@ -179,15 +179,15 @@ fn immutable_conflict(network: &Network, spec: &NetworkSpec) -> Option<(&'static
         let requested = requested.filter(|requested| *requested != has)?;
         Some((what, has.to_string(), requested.to_string()))
     }
-    other("subnet", network.subnet, spec.subnet)
-        .or_else(|| other("gateway", network.gateway, spec.gateway))
+    mismatch("subnet", network.subnet, spec.subnet)
+        .or_else(|| mismatch("gateway", network.gateway, spec.gateway))
         .or_else(|| {
             let range = |range: Option<_>| range.unwrap_or(network.subnet);
-            other("range", range(network.ip_range), Some(range(spec.ip_range)))
+            mismatch("range", range(network.ip_range), Some(range(spec.ip_range)))
         })
-        .or_else(|| other("MTU", network.mtu, spec.mtu))
-        .or_else(|| other("setting `attachable`", network.attachable, Some(spec.attachable)))
-        .or_else(|| other("setting `internal`", network.internal, Some(spec.internal)))
+        .or_else(|| mismatch("MTU", network.mtu, spec.mtu))
+        .or_else(|| mismatch("setting `attachable`", network.attachable, Some(spec.attachable)))
+        .or_else(|| mismatch("setting `internal`", network.internal, Some(spec.internal)))
 }
 
 fn declare_content(
