@@ -15,7 +15,7 @@ use rswarm::rpc::dial::Dialer;
 use rswarm_control::model::Role;
 use rswarm_control::{Proposal, State};
 use rswarm_proto::store;
-use rswarm_raft::{ClusterEpoch, Log, Member, RaftId, begin_with};
+use rswarm_raft::{ClusterEpoch, Log, Member, RaftId, create_from_backup};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -107,7 +107,7 @@ fn dialer(node: &str) -> Result<Arc<Dialer>> {
 async fn prepare(location: &LogLocation, member: &Member, state: &State, dialer: &Arc<Dialer>) -> Result<()> {
     log_identity::claim_directory(&location.state_dir, location.member_id)?;
     let (config, me, initial) = (location.config(), member.clone(), state.clone());
-    let begin = move || begin_with(&config, &me, initial.applied_index(), freeze_state(initial));
+    let begin = move || create_from_backup(&config, &me, initial.applied_index(), freeze_state(initial));
     tokio::task::spawn_blocking(begin).await.context("cannot initialize the log")??;
     let (fsm, _) = Fsm::new();
     let log = Log::open(location.config(), fsm, Arc::new(GrpcTransport::new(dialer.clone()))).await?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// The registry settings, plus the credentials for `registry` that are encoded in `bytes`.
 pub fn with_bytes(registries: &Arc<RegistrySettings>, registry: &str, bytes: &[u8]) -> Arc<RegistrySettings> {
     match Credentials::from_json(bytes) {
-        Ok(credentials) => Arc::new(registries.with_shared(registry, credentials)),
+        Ok(credentials) => Arc::new(registries.with_cluster_credentials(registry, credentials)),
         Err(error) => {
             // Continue without credentials, because the image may be public.
             tracing::warn!(registry, %error, "cannot parse the cluster's registry credentials");

@@ -415,7 +415,7 @@ mod tests {
         let ReadResult::Done(declared) = compose::read(&files, &options) else {
             panic!("it needs other files")
         };
-        assert!(declared.is_whole(), "{:?}", declared.diagnostics);
+        assert!(declared.is_valid(), "{:?}", declared.diagnostics);
         let services: Vec<_> = declared.services.keys().collect();
         assert_eq!(services, ["drill-shop_setup", "drill-shop_web"]);
     }

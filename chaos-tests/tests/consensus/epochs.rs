@@ -7,7 +7,9 @@ use super::world::member;
 use rswarm_chaos::history::RegisterOp;
 use rswarm_raft::memory::Network;
 use rswarm_raft::sim::arm;
-use rswarm_raft::{ClusterEpoch, ClusterTag, Config, Frozen, Log, RaftId, begin_with, force_new_cluster};
+use rswarm_raft::{
+    ClusterEpoch, ClusterTag, Config, Frozen, Log, RaftId, create_from_backup, force_new_cluster,
+};
 use std::cell::Cell;
 use std::io::{self, Write};
 use std::path::Path;
@@ -53,7 +55,7 @@ pub fn survives(point: &str) -> Result<(), String> {
         Ok(())
     } else {
         arm_failpoint();
-        let begin = || begin_with(&config(root.path()), &member(1), 100, Box::new(EmptySnapshot));
+        let begin = || create_from_backup(&config(root.path()), &member(1), 100, Box::new(EmptySnapshot));
         if begin().is_ok() {
             return Err(format!("{point}: the failpoint was never reached"));
         }

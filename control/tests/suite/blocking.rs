@@ -55,7 +55,7 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
             ("daemon/src/agent/shutdown.rs", "save_plan"),
             ("daemon/src/gateway/mod.rs", "stop_gateways run start"),
             ("daemon/src/gateway/tasks.rs", "listen"),
-            ("daemon/src/handover.rs", "leave"),
+            ("daemon/src/handover.rs", "hand_over"),
             ("daemon/src/rpc/listen.rs", "accept_unix"),
         ],
     ),

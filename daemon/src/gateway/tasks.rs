@@ -67,11 +67,11 @@ async fn handle_request(mut stream: UnixStream, overlay: &Overlay) -> Result<()>
     match reached {
         Ok(None) => {}
         // The gateway gets the socket itself, so the connection outlives this daemon.
-        Ok(Some(TaskConnection::Here(socket))) => {
+        Ok(Some(TaskConnection::Local(socket))) => {
             forbid_connect(socket.as_fd());
             send(&stream, &[socket])?;
         }
-        Ok(Some(TaskConnection::There(distant))) => {
+        Ok(Some(TaskConnection::Remote(distant))) => {
             stream.write_u8(REACHED).await?;
             distant.join(stream).await;
         }
