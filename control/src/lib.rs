@@ -30,7 +30,7 @@ mod declare;
 #[macro_use]
 mod field;
 #[macro_use]
-mod words;
+mod named_enum;
 
 pub mod address_pools;
 pub mod admission;

@@ -183,7 +183,7 @@ impl Log {
         let core = &self.0.core;
         let failed = |reason: String| OpenError::Start { dir: core.config.dir.clone(), reason };
         if me.id != core.config.id {
-            return Err(failed(format!("it belongs to manager {}, not {}", core.config.id, me.id)));
+            return Err(failed(format!("the log belongs to manager {}, not {}", core.config.id, me.id)));
         }
         let members = BTreeMap::from([(me.id.0, me.contact())]);
         match core.raft.initialize(members).await {

@@ -4,7 +4,7 @@
 //! A run is a function of its seed: nothing here reads a clock, iterates over a hash map or starts a thread.
 
 mod acme;
-mod certified;
+mod certificate_checks;
 mod clocks;
 mod contents;
 mod credentials;

@@ -2,7 +2,7 @@
 //! that a new leader can resume; everything else is lost with the leadership.
 
 use super::acme::{self, Certificate};
-use super::certified::user_managed_hosts;
+use super::certificate_checks::user_managed_hosts;
 use super::leader::Ticket;
 use super::machine::Power;
 use super::{Event, InjectedBug, MachineIndex, World};

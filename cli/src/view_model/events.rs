@@ -1,7 +1,7 @@
 //! The cluster's recent events.
 
-use super::known::ChangedServices;
-use super::pace::{RESUBSCRIBE_DELAY, wait_for_next_refresh};
+use super::poll_interval::{RESUBSCRIBE_DELAY, wait_for_next_refresh};
+use super::task_cache::ChangedServices;
 use crate::output::units::now_ms;
 use rswarm_client::Client;
 use rswarm_proto::v1 as pb;

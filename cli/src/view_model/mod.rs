@@ -4,22 +4,21 @@
 
 mod events;
 mod history;
-mod known;
 mod node;
-mod pace;
+mod poll_interval;
 mod service;
 mod task;
+mod task_cache;
 
 pub use events::{Event, EventFeed, EventPosition};
 pub use history::{UsageSeries, fetch_usage_history};
-pub use known::TaskCache;
 pub use node::Node;
 pub use service::{Service, ServiceUpdate};
 pub use task::Task;
+pub use task_cache::TaskCache;
 
 use crate::service::hostnames::fetch_label_routes;
 use crate::{Failure, pb};
-use known::ChangedServices;
 use rswarm_client::{Client, SharedResponseAge, decode_all, decode_one};
 use rswarm_control::model;
 use rswarm_proto::convert::Tasks;
@@ -27,6 +26,7 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::time::Duration;
+use task_cache::ChangedServices;
 
 /// The age at which a state is stale. A follower normally hears from the leader many times in that period.
 const STALE_AFTER: Duration = Duration::from_secs(2);

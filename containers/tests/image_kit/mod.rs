@@ -1,7 +1,7 @@
 //! Handmade images, a store for them, and a registry that misbehaves on demand.
 #![allow(dead_code, reason = "each test program uses a part of it")]
 
-pub mod habits;
+pub mod quirks;
 pub mod registry;
 
 use std::collections::BTreeMap;

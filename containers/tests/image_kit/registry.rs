@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rswarm_containers::image::{Digest, Reference};
 
-use super::habits::Habits;
+use super::quirks::Habits;
 use super::{gzip, oci_blobs};
 
 #[derive(Clone, Copy, Debug)]

@@ -4,15 +4,15 @@
 //! ID, so the same state always gives the same plan. Scores are cached: for later tasks of a group, only the nodes that
 //! have changed are rescored ([`group`]).
 
-mod better;
 mod bound_nodes;
 mod capacity_cache;
+mod capacity_forecast;
 mod choice;
 mod filter;
 mod group;
+mod movable;
 mod node_capacity;
 mod node_set;
-mod outlook;
 pub(crate) mod placement_group;
 
 use crate::model::{AffinityRule, NodeStatus, Observed, Task, TaskSpec};
@@ -20,11 +20,11 @@ use crate::plan::PlanBuilder;
 use crate::plan::ReachableNodes;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
-pub(crate) use better::movable_tasks;
 pub(crate) use bound_nodes::{VolumeAffinity, satisfies_constraints, volume_affinities};
 pub(crate) use choice::placement_rank;
 pub use choice::{Criterion, PlacementRank};
 pub(crate) use filter::{DisplayBytes, DisplayCpus};
+pub(crate) use movable::movable_tasks;
 use node_capacity::NodeCapacity;
 pub(crate) use node_set::NodeSet;
 use std::collections::BTreeMap;

@@ -2,10 +2,10 @@
 
 use super::bound_nodes;
 use super::capacity_cache::CapacityCache;
+use super::capacity_forecast::mark_outgoing_tasks;
 use super::filter::{FilterFailure, FilterFailures};
 use super::group::{CandidateGroup, Score};
 use super::node_capacity::{HostPorts, NodeCapacity, all_host_ports, host_ports};
-use super::outlook::mark_outgoing_tasks;
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::model::matching;
 use crate::model::{AffinityRule, ConstraintKey, Node, PlacementStrategy, ResourceClaims, Slot, Task};

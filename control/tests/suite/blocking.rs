@@ -68,7 +68,7 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
             ("containers/src/image/incoming.rs", "incoming_blob"),
             ("daemon/src/agent/route_ports.rs", "add_exposed_port"),
             ("daemon/src/api/local/membership.rs", "remove_membership_files"),
-            ("daemon/src/blobs/keep.rs", "has_disk_space"),
+            ("daemon/src/blobs/replicate.rs", "has_disk_space"),
             ("daemon/src/daemon.rs", "run_parts lock"),
             ("daemon/src/identity/mod.rs", "load"),
             ("daemon/src/manager/log_identity.rs", "read_marker discard_log"),

@@ -1,7 +1,7 @@
 //! Transfers image blobs between nodes, over their existing connections. A manager decides which node fetches
 //! a blob first, and tells the others which nodes they can download it from.
 
-mod keep;
+mod replicate;
 mod scheduler;
 mod serve;
 
@@ -9,7 +9,7 @@ use crate::identity::ManagerAddr;
 use crate::rpc::dial::{Dialer, Purpose};
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, join_all};
-pub use keep::ImageReplicator;
+pub use replicate::ImageReplicator;
 use rswarm_containers::image::{BlobPeers, ChunkStream, Digest, DownloadPermit};
 use rswarm_control::ids::NodeId;
 use rswarm_proto::v1 as pb;

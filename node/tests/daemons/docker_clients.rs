@@ -1,9 +1,9 @@
 //! The Docker API as third-party tools use it. The typed client bollard replays each tool's calls in order, and decodes
 //! the responses.
 
-mod answers;
 mod dozzle;
 mod portainer;
+mod responses;
 mod swarm_cronjob;
 
 use crate::sandbox::{Node, TIMEOUT};

@@ -21,11 +21,11 @@ mod lab;
 mod metrics;
 mod monitoring;
 mod name_service;
-mod neighbours;
 mod no_quorum;
 mod page;
+mod peer_pulls;
 mod pid_limit;
-mod refusals;
+mod rejections;
 mod relative_mounts;
 mod released;
 #[path = "../sandbox/mod.rs"]

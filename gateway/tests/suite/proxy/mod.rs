@@ -1,6 +1,6 @@
 //! The proxy is transparent: what arrives is what was sent, and errors are blamed on the right side.
 
-mod edges;
+mod edge_cases;
 mod middlewares;
 mod round_trip;
 

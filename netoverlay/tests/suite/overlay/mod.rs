@@ -3,9 +3,9 @@
 mod addresses;
 mod firewalls;
 mod gateways;
-mod lasting;
+mod persistence;
 mod published;
-mod silence;
+mod unresponsive;
 
 use std::{
     future::Future,

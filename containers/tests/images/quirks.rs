@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use crate::image_kit::habits::Habits;
+use crate::image_kit::quirks::Habits;
 use crate::image_kit::registry::{Auth, Fault, Registry};
 use crate::image_kit::{Fixture, Layer, docker_archive, pull, pull_with};
 use rswarm_containers::image::{Error, RegistrySettings};
@@ -149,7 +149,7 @@ fn a_self_signed_certificate_may_be_among_those_of_the_machine() {
     {
         fs::write(&path, pem.unwrap()).unwrap();
         let client = Command::new(std::env::current_exe().unwrap())
-            .args(["habits::a_self_signed_certificate_may_be_among_those_of_the_machine", "--exact", "-q"])
+            .args(["quirks::a_self_signed_certificate_may_be_among_those_of_the_machine", "--exact", "-q"])
             .env(HOST, registry.address.to_string())
             .env("SSL_CERT_FILE", &path)
             .env_remove("SSL_CERT_DIR")
