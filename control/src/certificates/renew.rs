@@ -1,7 +1,8 @@
 //! `rswarm http renew`: orders certificates now, instead of after a backoff or at their renewal time.
 
 use super::{
-    DAY, REQUESTED_ORDERS_MAX, WILDCARD_PREFIX, free_at, is_current, next_order_at, select_issuer, tls_hosts,
+    DAY, REQUESTED_ORDERS_MAX, WILDCARD_PREFIX, is_current, next_allowed_at, next_order_at, select_issuer,
+    tls_hosts,
 };
 use crate::model::HostCertificate;
 use crate::rejection::Rejection;
@@ -56,7 +57,7 @@ pub fn request_renewal(state: &State, host: &str, now: Timestamp) -> Result<Chan
     let limit = record.failure.as_ref().filter(|failure| failure.is_rate_limit);
     let allowed_at = [
         limit.map(|failure| failure.retry_at).unwrap_or_default(),
-        free_at(&record.ordered, REQUESTED_ORDERS_MAX, DAY),
+        next_allowed_at(&record.ordered, REQUESTED_ORDERS_MAX, DAY),
         next_order_at(state),
     ];
     let wait = allowed_at.into_iter().max().unwrap_or_default().since(now);

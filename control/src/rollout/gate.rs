@@ -1,6 +1,6 @@
 //! Services that wait for their dependencies: when a pending spec takes effect, and when the wait has failed.
 
-use super::{AwaitedChange, Stage, is_working, isolated_status};
+use super::{AwaitedChange, Stage, has_running_container, isolated_status};
 use crate::admission;
 use crate::convergence;
 use crate::ids::ServiceId;
@@ -97,7 +97,7 @@ pub(super) fn check(
     }
     // A migration can take arbitrarily long.
     let is_busy = |(other, condition): &(&Service, Condition)| {
-        *condition == Condition::Completed && !other.is_gated() && is_working(state, other)
+        *condition == Condition::Completed && !other.is_gated() && has_running_container(state, other)
     };
     let timeout = service.desired_spec().update.progress_deadline;
     let is_past_deadline = deadline(service).is_some_and(|due| due.max(since.after(timeout)) <= now);

@@ -300,7 +300,7 @@ async fn start_new_epoch(cluster: &Cluster) -> Result<(), cluster::WriteError> {
     let Some(me) = status.member(status.id) else { return Ok(()) };
     let Ok(node) = me.node.parse() else { return Ok(()) };
     let state = cluster.state();
-    let change = rswarm_control::membership::start_new_epoch(&state, status.epoch.0, node, &me.addr);
+    let change = rswarm_control::membership::begin_epoch(&state, status.epoch.0, node, &me.addr);
     if let Some(change) = change {
         tracing::warn!(epoch = %status.epoch, "re-creating the cluster from this manager's state");
         cluster.commit(vec![change], clock::cluster_time_after(state.cluster_time())).await?;

@@ -1,6 +1,6 @@
 //! Converts screenshots to indexed-color PNGs, which are a third of the size.
 
-use flate2::decode::ZlibDecoder;
+use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
 use flate2::{Compression, Crc};
 use std::cmp::Reverse;

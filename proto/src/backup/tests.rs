@@ -68,7 +68,7 @@ fn sealed(head: &Preamble, chunks: &[&[u8]]) -> Vec<u8> {
         ChunkEncryptor { writer: &mut bytes, key: head.chunk_key(&key()), chunk: Vec::new(), count: 0 };
     for (at, chunk) in chunks.iter().enumerate() {
         to.chunk.extend_from_slice(chunk);
-        to.put(at + 1 == chunks.len()).unwrap();
+        to.write_chunk(at + 1 == chunks.len()).unwrap();
     }
     bytes
 }

@@ -17,10 +17,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use nix::sched::{CloneFlags, unshare};
-use rswarm_netoverlay::device::{
-    link::{Links, Route},
-    netns::Netns,
-};
+use rswarm_netoverlay::device::{link::Route, netns::Netns};
 
 use super::server;
 use crate::lab::{
