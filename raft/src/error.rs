@@ -72,7 +72,7 @@ pub enum ProposeError {
     Full(DiskFull),
     #[error("the command is too large: {bytes} bytes (maximum {})", crate::COMMAND_BYTES_MAX)]
     TooLarge { bytes: usize },
-    #[error("the log is not running: {0}")]
+    #[error("Raft is not running: {0}")]
     Stopped(String),
 }
 
@@ -85,7 +85,7 @@ pub enum ReadError {
     /// The leader or a quorum is unreachable, or responded too late.
     #[error("the read could not be confirmed by a majority of the managers: {0}")]
     Unavailable(String),
-    #[error("the log is not running: {0}")]
+    #[error("Raft is not running: {0}")]
     Stopped(String),
 }
 
@@ -101,7 +101,7 @@ pub enum TransferError {
     NotVoter(RaftId),
     #[error("no other manager took over within {0:?}")]
     TimedOut(Duration),
-    #[error("the log is not running: {0}")]
+    #[error("Raft is not running: {0}")]
     Stopped(String),
 }
 
@@ -123,7 +123,7 @@ pub enum ChangeError {
     /// It is not known how much of the change was made. The caller should check before it tries again.
     #[error("the outcome of the membership change is unknown: {0}")]
     Unknown(String),
-    #[error("the log is not running: {0}")]
+    #[error("Raft is not running: {0}")]
     Stopped(String),
 }
 

@@ -27,7 +27,7 @@ pub(super) struct Board {
 /// The last version that a page has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
-    /// Distinguishes runs of the command, because version numbers restart with each run.
+    /// Identifies the `rswarm ui` process, because the board's version numbers restart with it.
     run: u64,
     number: u64,
 }

@@ -51,7 +51,7 @@ pub struct Drill {
     pub promise: &'static str,
     /// The number of nodes.
     pub nodes: u8,
-    /// The number of managers among them.
+    /// How many of the nodes are managers.
     pub managers: u8,
     /// The size of the nodes' disks in bytes, if the drill needs a limit.
     pub disk: Option<u64>,

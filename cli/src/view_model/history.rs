@@ -12,7 +12,7 @@ const MISSING_SAMPLE: u32 = u32::MAX;
 /// The resource usage of a task or a node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct UsageSeries {
-    /// The task's id, or the node's.
+    /// The ID of the task or node that was measured.
     pub id: String,
     /// The end of the last step.
     pub end_ms: u64,

@@ -275,7 +275,7 @@ fn run(program: &str, server: &str) -> std::io::Result<Option<Vec<u8>>> {
         .spawn()?;
     let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
     if let Some(mut stdin) = stdin {
-        // Fails if the helper has exited without reading its input, which is not an error.
+        // A helper may exit without reading its input, so ignore write errors.
         let _ = stdin.write_all(server.as_bytes());
     }
     let reader = std::thread::spawn(move || {

@@ -8,13 +8,16 @@ const FOLDERS: &str = "bench chaos-tests cli client containers control daemon do
 
 /// Private terms that have no ordinary meaning here, each with its replacement.
 const TERMS: &[(&str, &str)] = &[
+    ("cure", "fix"),
     ("errand", "queued operation"),
     ("errands", "queued operations"),
     ("exists already", "already exists"),
     ("farewell", "shutdown grace period"),
     ("guests", "connections"),
+    ("host name", "hostname"),
     ("mend", "repair"),
     ("mended", "repaired"),
+    ("neighbours", "peers"),
     ("overtaken", "superseded"),
     ("patience", "timeout"),
     ("setback", "failure"),

@@ -264,7 +264,7 @@ impl Ingress {
                     }
                 }
                 response = next_frame(&task) => {
-                    // A task that refuses ends the flow, and the client's next datagram goes to another.
+                    // If the task's port is closed, end the flow, so that the next datagram picks another task.
                     let Ok(response) = response else { return };
                     if sender.send(response).await.is_err() {
                         return;

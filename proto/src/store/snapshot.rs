@@ -236,7 +236,10 @@ fn read_record(from: &mut dyn Read, buffer: &mut Vec<u8>, record: u64) -> Result
     from.read_exact(&mut length)?;
     let length = u32::from_le_bytes(length) as usize;
     if length > RECORD_BYTES_MAX {
-        return Err(SnapshotError::Damaged { record, why: format!("it claims {length} bytes") });
+        return Err(SnapshotError::Damaged {
+            record,
+            why: format!("its length, {length} bytes, exceeds the limit"),
+        });
     }
     buffer.clear();
     let read = from.take(length as u64).read_to_end(buffer)?;
