@@ -98,7 +98,7 @@ fn hold(claims: impl Iterator<Item = &'static Claim>) -> ExitCode {
 fn all_this_holds_on_another_kernel_with_a_unified_hierarchy(_: &mut Bench) {
     let kernel = match rswarm_chaos::vm::Kernel::without_networks() {
         Ok(kernel) => kernel,
-        Err(why) => return rswarm_testing::skip!("{why:#}"),
+        Err(why) => return rswarm_testing::skip_missing_program!("{why:#}"),
     };
     println!("a machine with Linux {}:", kernel.release);
     let fixture = tempfile::tempdir().unwrap();
