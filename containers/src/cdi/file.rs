@@ -38,7 +38,9 @@ impl CdiFile {
             Format::Yaml => {
                 let documents =
                     parse_yaml(text).map_err(|error| anyhow!("line {}: {}", error.line, error.text))?;
-                let [document] = &documents[..] else { bail!("the file contains several YAML documents") };
+                let [document @ tree::Node { value: tree::Value::Map(_), .. }] = &documents[..] else {
+                    bail!("expected a single YAML mapping")
+                };
                 Ok(serde_json::from_value(yaml_to_json(document, ""))?)
             }
         }
