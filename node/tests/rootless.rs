@@ -172,6 +172,10 @@ fn a_rootless_lab_is_reachable_from_the_host() -> Result<()> {
     let output = run_lab(&["exec", "--name", "mine", "n2", "--", "rswarm", "status"])?;
     ensure!(output.contains("This node   n2"), "{output}");
 
+    let output =
+        run_lab(&["exec", "--name", "mine", "n1", "--", "rswarm", "exec", "web", "/rswarm", "version"])?;
+    ensure!(output.contains("Client:"), "{output}");
+
     run_lab(&["pause", "--name", "mine", "n2"])?;
     let status = || run_lab(&["status", "--name", "mine"]);
     ensure!(status()?.contains("paused"), "{}", status()?);

@@ -208,9 +208,8 @@ fn build_oci_spec(
             None => json!({"type": "network"}),
         });
     }
-    if cgroup.is_some() {
-        namespaces.push(json!({"type": "cgroup"}));
-    }
+    // Even without a cgroup: exec joins this namespace, and a rootless daemon may not join the host's.
+    namespaces.push(json!({"type": "cgroup"}));
     if meta.users.is_some() {
         namespaces.push(json!({"type": "user"}));
     }
