@@ -17,7 +17,8 @@ pub struct Logs {
 
 impl Logs {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let of = short_names::expand_name(&mut cx.client().await?, &self.of).await;
+        let mut client = cx.client().await?;
+        let of = short_names::expand_name(cx, &mut client, &self.of).await?;
         self.options.print_all(cx, &[of]).await
     }
 }

@@ -23,6 +23,9 @@ pub struct Restart {
     /// Accepted for compatibility: only the named services are restarted
     #[arg(long, hide = true)]
     no_deps: bool,
+    /// Look for the services only in the project, as `compose restart` does
+    #[arg(long, hide = true)]
+    in_project: bool,
     #[command(flatten)]
     wait: wait::WaitOptions,
 }
@@ -30,12 +33,12 @@ pub struct Restart {
 impl Restart {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let (mut client, mut names) = (cx.client().await?, Vec::new());
-        if self.services.is_empty() || self.project.is_named() {
+        if self.in_project || self.services.is_empty() || self.project.is_named() {
             let project = self.project.name(cx, &self.source)?;
             names = short_names::services(&mut client, &project, &self.services).await?;
         } else {
             for name in &self.services {
-                names.push(short_names::expand_name(&mut client, name).await);
+                names.push(short_names::expand_name(cx, &mut client, name).await?);
             }
         }
         // Resolve all names first, so that an invalid one restarts nothing.

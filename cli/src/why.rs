@@ -33,7 +33,7 @@ impl Why {
         let mut client = cx.client().await?;
         let of = match self.kind.as_str() {
             "node" => self.of.clone(),
-            _ => crate::stack::short_names::expand_name(&mut client, &self.of).await,
+            _ => crate::stack::short_names::expand_name(cx, &mut client, &self.of).await?,
         };
         let of = client.resolve_node_name(&of).await?;
         let request = pb::WhyRequest { of, r#type: self.kind };

@@ -8,7 +8,7 @@ pub const ALIASES: &[(&str, &str)] = &[
     ("compose config", "stack config"),
     ("compose down", "down"),
     ("compose ls", "stack ls"),
-    ("compose restart", "restart"),
+    ("compose restart", "restart --in-project"),
     ("compose up", "up"),
     ("container attach", "attach"),
     ("container cp", "cp"),

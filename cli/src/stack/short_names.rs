@@ -12,17 +12,21 @@ use rswarm_formats::compose::service_name;
 use std::io::Write as _;
 
 /// Expands the short name of a service or slot in the current directory's project. Returns `text` unchanged if a
-/// service has exactly that name.
-pub async fn expand_name(client: &mut Client, text: &str) -> String {
-    match resolve_in_project(text) {
-        Some((key, service)) if !is_service(client, key).await => service + &text[key.len()..],
-        _ => text.to_owned(),
+/// service has exactly that name, with a warning if the project has deployed one too.
+pub async fn expand_name(cx: &mut Context, client: &mut Client, text: &str) -> Result<String> {
+    let Some((key, service)) = resolve_in_project(text) else { return Ok(text.to_owned()) };
+    if !is_service(client, key).await {
+        return Ok(service + &text[key.len()..]);
     }
+    if is_service(client, &service).await {
+        cx.print_warnings(&[format!("using the service `{key}`, not this project's `{service}`")])?;
+    }
+    Ok(text.to_owned())
 }
 
 /// Like [`expand_name`], but resolves a service to its first running task, and prints that task's name to stderr.
 pub async fn expand_to_task(cx: &mut Context, client: &mut Client, text: &str) -> Result<String> {
-    let name = expand_name(client, text).await;
+    let name = expand_name(cx, client, text).await?;
     // Service names have no dots. Local tasks are checked first, because they are reachable without a leader.
     let is_task = name.contains('.') || find_running_task(client, &name).await.as_ref() == Some(&name);
     if is_task || name == text && !is_service(client, &name).await {

@@ -30,9 +30,9 @@ pub struct Cp {
     /// Do not print how much was copied
     #[arg(short, long)]
     quiet: bool,
-    /// TASK:PATH, a local path, or -
+    /// TASK:PATH, SERVICE:PATH, a local path, or -
     source: String,
-    /// TASK:PATH, a local path, or -
+    /// TASK:PATH, SERVICE:PATH, a local path, or -
     destination: String,
 }
 
@@ -60,16 +60,24 @@ fn means_directory_contents(path: &str) -> bool {
     path == "." || path.ends_with("/.")
 }
 
+/// The task with this name, or the first running task of the service with this name.
+async fn resolve_task(cx: &mut Context, name: &str) -> Result<String> {
+    let mut client = cx.client().await?;
+    crate::stack::short_names::expand_to_task(cx, &mut client, name).await
+}
+
 impl Cp {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         match (parse_path(&self.source), parse_path(&self.destination)) {
             (CopyPath::Task(task, path), to @ (CopyPath::Local(_) | CopyPath::Stream)) => {
                 let what = || format!("cannot copy {}", self.source);
-                self.copy_from_task(cx, task, path, to).await.with_context(what)
+                let task = resolve_task(cx, task).await.with_context(what)?;
+                self.copy_from_task(cx, &task, path, to).await.with_context(what)
             }
             (from @ (CopyPath::Local(_) | CopyPath::Stream), CopyPath::Task(task, path)) => {
                 let what = || format!("cannot copy to {}", self.destination);
-                self.copy_to_task(cx, from, task, path).await.with_context(what)
+                let task = resolve_task(cx, task).await.with_context(what)?;
+                self.copy_to_task(cx, from, &task, path).await.with_context(what)
             }
             (CopyPath::Task(..), CopyPath::Task(..)) => {
                 let failure = Failure::usage_error("copying between two tasks is not supported");

@@ -9,7 +9,7 @@ fn familiar_commands_do_what_the_user_means() {
     let run = |line: &str| nodes[0].rswarm(&line.split(' ').collect::<Vec<_>>());
     run("service create --name web --http a.test/api rswarm/demo").success();
 
-    for line in ["exec web -- /rswarm version", "top web"] {
+    for line in ["exec web -- /rswarm version", "top web", "cp -q web:/etc/passwd -"] {
         let result = run(line);
         assert_eq!(result.err, "Using task web.1 of service `web`.\n", "{result}");
         assert!(!result.success().is_empty(), "{line}");
@@ -33,4 +33,25 @@ fn familiar_commands_do_what_the_user_means() {
         run(&format!("node {verb} self")).success();
         assert_eq!(run("nodes --format {{.Availability}}").success(), availability);
     }
+}
+
+#[test]
+fn compose_restart_stays_in_its_project() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
+    let project = sandbox.path("shop");
+    std::fs::create_dir(&project).expect("a directory");
+    std::fs::write(project.join("compose.yaml"), "services: {web: {image: rswarm/demo, scale: 0}}")
+        .expect("a file");
+    let run = |line: &str| {
+        let output = nodes[0].command(&line.split(' ').collect::<Vec<_>>()).current_dir(&project).output();
+        let output = output.expect("rswarm runs");
+        assert!(output.status.success(), "{line}: {output:?}");
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+    };
+    run("service create -d --replicas 0 --name web rswarm/demo");
+    run("up -d");
+    assert_eq!(run("compose restart -d web")[0], "shop_web\n");
+    let [out, err] = run("restart -d web");
+    assert!(out == "web\n" && err.contains("not this project's `shop_web`"), "{out}{err}");
 }
