@@ -1,9 +1,11 @@
 //! The warnings that users get when they create or update a service, regardless of the client.
 
 use crate::ids::ServiceId;
-use crate::model::Node;
+use crate::model::{Availability, Node};
 use crate::state::State;
-use crate::{api_programs, conditions, host_network, route_status, unschedulable, volumes, writers};
+use crate::{
+    api_programs, conditions, host_network, orchestrator, route_status, unschedulable, volumes, writers,
+};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
@@ -17,8 +19,29 @@ pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
     warnings.extend(api_programs::full_access_warning(state, service));
     warnings.extend(conditions::unenforced_limit_warnings(state, service));
     warnings.extend(unknown_address_warnings(state, service));
+    warnings.extend(paused_nodes_warning(state, service));
     warnings.extend(route_status::service_warnings(state, service));
     warnings
+}
+
+/// A warning if tasks of a global service cannot be updated because their nodes are paused.
+pub(crate) fn paused_nodes_warning(state: &State, id: ServiceId) -> Option<String> {
+    let service = state.service(id)?;
+    let hostnames: BTreeSet<&str> = state
+        .tasks_of(id)
+        .filter(|task| task.is_live() && task.is_wanted())
+        .filter_map(|task| Some((task, state.node(task.slot.node()?)?)))
+        .filter(|(task, node)| {
+            node.availability == Availability::Pause && !orchestrator::is_current(state, service, task)
+        })
+        .map(|(_, node)| node.hostname.as_str())
+        .collect();
+    (!hostnames.is_empty()).then(|| {
+        let (name, nodes) = (&service.spec.name, Vec::from_iter(hostnames).join(", "));
+        format!(
+            "{name} is not updated on paused nodes ({nodes}) until you run `rswarm node uncordon` for them"
+        )
+    })
 }
 
 /// Warnings about ports that are bound to an address that no node seems to have.

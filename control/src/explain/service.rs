@@ -15,13 +15,14 @@ impl Explainer<'_> {
         let mut explanation = Explanation { id, name, ..Explanation::default() };
         if let Some(progress) = convergence::service_progress(self.state, service.id) {
             let (running, replicas, current) = (progress.running, progress.replicas, progress.up_to_date);
+            let paused_nodes = crate::service_warnings::paused_nodes_warning(self.state, service.id);
             explanation.summary = match convergence::blocked_reason(self.state, service) {
                 Some(held) if service.held => held,
                 Some(held) => format!("is running {running}/{replicas} tasks, and its update {held}"),
                 None if progress.is_settled() && running == 0 && progress.completed > 0 => {
                     "has completed".into()
                 }
-                None if progress.is_settled() => {
+                None if progress.is_settled() && paused_nodes.is_none() => {
                     format!("is running {running}/{replicas} tasks and is up to date")
                 }
                 None if current < running => {
@@ -29,6 +30,7 @@ impl Explainer<'_> {
                 }
                 None => format!("is running {running}/{replicas} tasks"),
             };
+            explanation.facts.extend(paused_nodes.map(|warning| ("Trouble", warning)));
             if let Some(problem) = progress.stuck_task {
                 explanation.facts.push(("Trouble", format!("{}: {}", problem.name, problem.message)));
             }

@@ -55,3 +55,16 @@ fn compose_restart_stays_in_its_project() {
     let [out, err] = run("restart -d web");
     assert!(out == "web\n" && err.contains("not this project's `shop_web`"), "{out}{err}");
 }
+
+#[test]
+fn an_update_names_the_cordoned_nodes_that_it_skips() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
+    let run = |line: &str| nodes[0].rswarm(&line.split(' ').collect::<Vec<_>>());
+    run("service create --name agent --mode global rswarm/demo:1").success();
+    run("cordon self").success();
+    let update = run("service update -d --image rswarm/demo:2 agent");
+    assert!(update.err.contains("agent is not updated on paused nodes"), "{update}");
+    let why = run("why agent").success();
+    assert!(why.contains("paused nodes") && !why.contains("is up to date"), "{why}");
+}
