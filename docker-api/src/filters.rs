@@ -88,7 +88,12 @@ impl Filters {
 
     /// Checks that a filter has only these values.
     pub(crate) fn check(&self, name: &str, valid: &[&str]) -> Result<(), Failure> {
-        match self.values(name).iter().find(|value| !valid.contains(&value.as_str())) {
+        self.check_with(name, |value| valid.contains(&value))
+    }
+
+    /// Checks that all values of a filter are valid.
+    pub(crate) fn check_with(&self, name: &str, is_valid: impl Fn(&str) -> bool) -> Result<(), Failure> {
+        match self.values(name).iter().find(|value| !is_valid(value)) {
             Some(value) => Err(Failure::invalid(format!("invalid filter '{name}={value}'"))),
             None => Ok(()),
         }

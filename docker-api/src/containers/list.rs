@@ -33,6 +33,10 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
     filters.check("status", &["created", "restarting", "running", "removing", "paused", "exited", "dead"])?;
     filters.check("health", &["starting", "healthy", "unhealthy", "none"])?;
+    filters.check_with("exited", |code| code.parse::<i32>().is_ok())?;
+    for name in ["expose", "publish"] {
+        filters.check_with(name, |range| ports::parse_filter(range).is_some())?;
+    }
     let (names, is_task) = (filters.names()?, filters.parse_bool("is-task")?);
     let limit = call.query("limit").parse::<usize>().ok().filter(|limit| *limit > 0);
     // A status filter or a limit implies that exited containers are included.

@@ -94,15 +94,27 @@ pub(super) fn is_published(container: &Container, wanted: &str) -> bool {
 }
 
 fn port_matches_filter(wanted: &str, port: u32, protocol: &str) -> bool {
+    parse_filter(wanted).is_some_and(|(range, kind)| kind == protocol && range.contains(&port))
+}
+
+/// Parses `80` or `8000-8080/udp` into the ports and the protocol.
+pub(super) fn parse_filter(wanted: &str) -> Option<(std::ops::RangeInclusive<u32>, &str)> {
     let (range, kind) = wanted.split_once('/').unwrap_or((wanted, "tcp"));
     let (first, last) = range.split_once('-').unwrap_or((range, range));
-    let bounds = first.parse::<u32>().ok().zip(last.parse::<u32>().ok());
-    kind == protocol && bounds.is_some_and(|(first, last)| (first..=last).contains(&port))
+    Some((first.parse().ok()?..=last.parse().ok()?, kind))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_port_filter_must_be_a_port_or_a_range() {
+        assert_eq!(
+            ["80", "1-2/udp", "x", "80:80"].map(parse_filter),
+            [Some((80..=80, "tcp")), Some((1..=2, "udp")), None, None]
+        );
+    }
 
     fn published(published: u32, target: u32, mode: pb::PortMode) -> pb::PublishedPort {
         pb::PublishedPort {
