@@ -124,7 +124,9 @@ impl FromStr for Rule {
         }
         let (host, path) = text.split_at(text.find('/').unwrap_or(text.len()));
         if host.contains(':') {
-            return Err(invalid("leave out the port: routes are served on ports 80 and 443"));
+            return Err(invalid(
+                "routes are served on ports 80 and 443; for the container's port, write HOST=PORT",
+            ));
         }
         let host = match host {
             "*" => HostRule::Any,
@@ -192,7 +194,7 @@ mod tests {
         }
         for (text, why) in [
             ("https://a.test", "leave out the scheme"),
-            ("a.test:8080", "leave out the port"),
+            ("a.test:8080", "write HOST=PORT"),
             ("", "not a valid name"),
             ("/api", "not a valid name"),
             ("a..test", "not a valid name"),

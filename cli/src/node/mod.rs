@@ -19,7 +19,7 @@ use std::fmt;
 use std::io::Write as _;
 
 group! {
-    /// Manage nodes
+    /// Manage nodes (also `node drain`, `cordon` and `uncordon`)
     NodeCommand {
         #[command(visible_alias = "list")]
         Ls(ls::Ls),

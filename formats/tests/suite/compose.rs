@@ -397,6 +397,7 @@ fn keys_without_effect_are_noted_and_impossible_ones_rejected() {
 #[test]
 fn rejections_say_what_to_do() {
     for (line, message) in [
+        ("replicas: 3", "move it under `deploy:`"),
         ("imgae: x", "unknown key; did you mean `image`?"),
         ("ports: ['1-3:1-2']", "cannot map 3 published ports to 2"),
         ("ports: [80/sctp]", "expected tcp or udp"),
@@ -659,6 +660,12 @@ fn variables_in_files_may_use_others() {
     assert_eq!(web.env, expected);
     let notes = diagnostics(&declared, Outcome::Noted).concat();
     assert!(notes.contains("more.env: line 2: `$` refers to an unset variable"), "{notes}");
+}
+
+#[test]
+fn a_misspelled_extension_is_noted() {
+    let notes = diagnostics(&with("x-htpp: [a.test]"), Outcome::Noted);
+    assert!(notes.iter().any(|note| note.contains("did you mean `x-http`?")), "{notes:?}");
 }
 
 #[test]

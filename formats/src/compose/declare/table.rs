@@ -3,7 +3,7 @@
 
 use super::Cursor;
 use crate::files::Outcome;
-use rswarm_control::spelling::typo_hint;
+use rswarm_control::spelling::{edit_distance, typo_hint};
 
 /// A key, how it is handled, and a note that tells users why the key is ignored or rejected.
 pub(super) type Key<T> = (&'static str, KeyHandling<T>, &'static str);
@@ -37,15 +37,31 @@ pub(super) fn handled_elsewhere<T>(_: &Cursor<'_>, _: &mut T) {}
 /// A no-op handler for keys that are accepted but need no action.
 pub(super) fn no_op<T>(_: &Cursor<'_>, _: &mut T) {}
 
+/// The extensions whose misspellings get a warning. `x-api` is too close to common names such as `x-app`.
+const EXTENSIONS: [&str; 5] = ["x-http", "x-on-change", "x-on-node-loss", "x-on-unhealthy", "x-scope"];
+
 /// Reads a mapping using its key tables. Extension keys (`x-`) are skipped.
 pub(super) fn parse_object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mut T) {
     for (name, value) in from.entries() {
         if name.starts_with("x-") {
+            if let Some(known) = EXTENSIONS
+                .iter()
+                .find(|known| name.len().abs_diff(known.len()) <= 1 && edit_distance(name, known) == 1)
+            {
+                value.warn(format!("this extension is ignored; did you mean `{known}`?"));
+            }
             continue;
         }
         let keys = || tables.iter().copied().flatten();
         let Some((_, handling, warning)) = keys().find(|(known, ..)| *known == name) else {
-            value.reject(format!("unknown key{}", typo_hint(name, keys().map(|(known, ..)| *known))));
+            let is_service = keys().any(|(known, ..)| *known == "deploy");
+            let hint = match name {
+                "placement" | "replicas" | "resources" | "restart_policy" | "update_config" if is_service => {
+                    "; move it under `deploy:`".into()
+                }
+                _ => typo_hint(name, keys().map(|(known, ..)| *known)),
+            };
+            value.reject(format!("unknown key{hint}"));
             continue;
         };
         if value.is_off() && !matches!(handling, KeyHandling::Applied(_)) || value.is_null() {
