@@ -126,8 +126,15 @@ fn build_clients(channel: Channel, retrying: RetryingChannel) -> Client {
 }
 
 fn daemon_unreachable_error(socket: &Path, error: &std::io::Error) -> Error {
+    // `rswarm lab env` exports a path below LAB/sockets/.
+    let is_lab =
+        socket.ancestors().any(|it| it.ends_with("sockets") && it.with_file_name("lab.json").exists());
     let socket = socket.display();
     match error.kind() {
+        ErrorKind::NotFound | ErrorKind::ConnectionRefused if is_lab => {
+            Error::new(Code::Unavailable, format!("the lab node at {socket} is not running"))
+                .with_help("start it with `rswarm lab start NODE`, or switch nodes with `rswarm lab env`")
+        }
         ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
             Error::new(Code::Unavailable, format!("no rswarm daemon is listening on {socket}")).with_help(
                 "start one with `rswarm init` or `rswarm join`, or `systemctl start rswarm`; \

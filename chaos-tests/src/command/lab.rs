@@ -48,7 +48,7 @@ enum Action {
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Run a command inside a node, with rswarm on its PATH
+    /// Run a command inside a node, with rswarm on its PATH and without your environment variables
     Exec {
         #[command(flatten)]
         lab: LabName,
@@ -423,6 +423,8 @@ impl Up {
                 "\nOpen  {url}  on this machine. Every node serves this port, and each reload may\nreach \
                  a different task.\n"
             );
+        } else if let Some(address) = rootless::host_address() {
+            text += &format!("\nPort 8080 of the lab is forwarded to  http://{address}\n");
         }
         if rootless::is_in_user_namespace() {
             text += "\nLimitations of a rootless lab:\n";
@@ -449,7 +451,14 @@ impl Up {
                 format!("rswarm lab exec{flag} n1 -- rswarm {demo}"),
                 if self.demo { "see where tasks run" } else { "run a service" },
             ),
-            (format!("rswarm lab kill{flag} {last}"), "power a node off, and watch its tasks move"),
+            (
+                format!("rswarm lab kill{flag} {last}"),
+                if self.nodes > 1 {
+                    "power a node off, and watch its tasks move"
+                } else {
+                    "power the node off"
+                },
+            ),
             (format!("rswarm lab start{flag} {last}"), "power it back on"),
             (format!("rswarm lab partition{flag} n1"), "isolate a node; `heal` reconnects it"),
             (format!("rswarm lab down{flag}"), "remove everything"),

@@ -62,7 +62,8 @@ impl Lab {
         self.connect(&mut record)?;
         record.write(&self.directory)?;
         let subnet = record.subnet.context("the lab has no network yet")?;
-        progress(&self.name, &format!("{} nodes on {subnet}", options.nodes));
+        let noun = if options.nodes == 1 { "node" } else { "nodes" };
+        progress(&self.name, &format!("{} {noun} on {subnet}", options.nodes));
         let nodes: Vec<String> = record.nodes.iter().map(|node| node.name.clone()).collect();
         self.boot_all(&mut record, &nodes, progress, interrupted)?;
         record.write(&self.directory)
