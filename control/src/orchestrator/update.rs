@@ -194,7 +194,7 @@ pub(super) fn is_outgoing(state: &State, service: &Service, task: &Task) -> bool
 
 /// Whether a task runs the service's current spec. Two kinds of difference are ignored: placement rules that still
 /// allow the task's node, and the restart and node-loss policies.
-pub(super) fn is_current(state: &State, service: &Service, task: &Task) -> bool {
+pub(crate) fn is_current(state: &State, service: &Service, task: &Task) -> bool {
     // Compare the versions first, which avoids the node lookup for most tasks.
     task.spec_version == service.spec_version
         || runs_spec_of(service, task, state.node_of_task(task).map(|node| &**node))

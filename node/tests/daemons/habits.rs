@@ -44,7 +44,12 @@ fn compose_restart_stays_in_its_project() {
     std::fs::write(project.join("compose.yaml"), "services: {web: {image: rswarm/demo, scale: 0}}")
         .expect("a file");
     let run = |line: &str| {
-        let output = nodes[0].command(&line.split(' ').collect::<Vec<_>>()).current_dir(&project).output();
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_rswarm"));
+        let output = command
+            .args(line.split(' '))
+            .env("RSWARM_SOCKET", nodes[0].socket())
+            .current_dir(&project)
+            .output();
         let output = output.expect("rswarm runs");
         assert!(output.status.success(), "{line}: {output:?}");
         [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
