@@ -245,11 +245,11 @@ mod tests {
     }
 
     #[test]
-    fn tasks_that_stay_with_their_node_are_left_out() {
+    fn tasks_that_stay_with_their_node_are_only_counted() {
         let mut global = spec("agent", 1);
         global.mode = Mode::Global;
         let waits = with_task(of_memory("db", 1, 900), |task| task.on_node_loss = Some(OnNodeLoss::Wait));
-        case(&[("n1", 1024), ("n2", 512)], vec![global, waits], expect!["0 of 0 nodes"]);
+        case(&[("n1", 1024), ("n2", 512)], vec![global, waits], expect!["0 of 0 nodes\n1 pinned"]);
         let fenced = with_task(of_memory("db", 1, 900), |task| task.on_node_loss = Some(OnNodeLoss::Fence));
         case(
             &[("n1", 1024), ("n2", 512)],

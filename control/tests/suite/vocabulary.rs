@@ -14,7 +14,6 @@ const TERMS: &[(&str, &str)] = &[
     ("exists already", "already exists"),
     ("farewell", "shutdown grace period"),
     ("guests", "connections"),
-    ("host name", "hostname"),
     ("mend", "repair"),
     ("mended", "repaired"),
     ("neighbours", "peers"),
