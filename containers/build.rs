@@ -18,7 +18,8 @@ fn main() {
     let mut cargo = Command::new(variable("CARGO"));
     cargo.current_dir(workspace);
     cargo.args(["build", "--package", "rswarm-shim", "--package", "rswarm-demo", "--bins"]);
-    cargo.args(["--profile", "shim", "--locked"]);
+    // The outer build has already checked the Rust version, unless it was told not to.
+    cargo.args(["--profile", "shim", "--locked", "--ignore-rust-version"]);
     cargo.args(["--target", &target, "--target-dir"]).arg(&target_dir);
     // Cargo's variables for this build would confuse the nested build, which has its own wrappers and flags.
     let removed = ["CARGO_", "RUSTC", "RUSTDOC", "DEP_"];
