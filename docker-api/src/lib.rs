@@ -22,6 +22,7 @@ mod failure;
 mod filters;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod hijack;
 mod images;
 mod limits;
 mod log_attributes;

@@ -1,7 +1,7 @@
 //! Streams into a container: connects a client to the standard streams of a process, or to the container's files.
 
 use crate::limits::Permit;
-use crate::{Api, Call, Client, Failure, Reply, pb, streams};
+use crate::{Api, Call, Client, Failure, Reply, hijack, pb, streams};
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
 use http::{HeaderValue, StatusCode};
@@ -104,8 +104,12 @@ impl TaskStream {
             return Ok(self.stream_output(kind, ended));
         }
         let upgrade = call.upgrade().ok_or_else(|| Failure::invalid("this connection cannot be upgraded"))?;
+        let needs_delay = hijack::needs_delay(&call.headers);
         tokio::spawn(async move {
             match upgrade.await {
+                Ok(connection) if needs_delay => {
+                    self.relay(hijack::after_headers(connection).await, ended).await
+                }
                 Ok(connection) => self.relay(TokioIo::new(connection), ended).await,
                 Err(error) => {
                     tracing::debug!(%error, "client disconnected before the connection was upgraded");
