@@ -46,7 +46,13 @@ impl ProbeOptions {
 impl Doctor {
     /// Exits with 1 if a check has failed. Warnings do not change the exit code.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let report = self.check(cx).await.context("cannot check this machine")?;
+        let bundle = match &self.bundle {
+            Some(path) => {
+                Some((path, cx.local_socket("--bundle", "run this command on the node")?.to_owned()))
+            }
+            None => None,
+        };
+        let report = self.check(cx).await.context("cannot check the machine")?;
         let text = render(&report.checks);
         match &self.format {
             Some(format) => cx.print(&inspect::print(
@@ -56,9 +62,9 @@ impl Doctor {
             None => cx.print(&text)?,
         }
         cx.out.flush()?;
-        if let Some(path) = &self.bundle {
+        if let Some((path, socket)) = bundle {
             writeln!(cx.err, "Collecting the support archive")?;
-            bundle::write(path, &cx.socket, &report, &text)
+            bundle::write(path, &socket, &report, &text)
                 .await
                 .with_context(|| format!("cannot write {}", path.display()))?;
             writeln!(
@@ -75,9 +81,9 @@ impl Doctor {
 
     /// Runs the checks, preferably through a running daemon, which has the necessary configuration and privileges.
     async fn check(&self, cx: &mut Context) -> Result<pb::MachineChecks> {
-        let mut client = match rswarm_client::connect(&cx.socket, None).await {
+        let mut client = match cx.connect(None).await {
             Ok(client) => client,
-            Err(error) if error.code == tonic::Code::Unavailable => {
+            Err(error) if error.code == tonic::Code::Unavailable && !cx.is_remote() => {
                 return (cx.check_machine)(self.probe.probe_target()).await;
             }
             Err(error) => return Err(error.into()),

@@ -37,7 +37,7 @@ pub struct Init {
 
 impl Init {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let started = ensure_daemon(&cx.socket, &self.daemon, &mut cx.err)?;
+        let started = ensure_daemon(cx, &self.daemon)?;
         let request = pb::InitRequest {
             advertise_addr: self.advertise_addr.unwrap_or_default(),
             listen_addr: self.listen_addr,

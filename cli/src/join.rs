@@ -34,7 +34,7 @@ pub struct Join {
 impl Join {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         check_token(&self.token)?;
-        let started = ensure_daemon(&cx.socket, &self.daemon, &mut cx.err)?;
+        let started = ensure_daemon(cx, &self.daemon)?;
         let request = pb::JoinRequest {
             token: self.token,
             addrs: self.addrs.iter().map(|addr| with_port(addr)).collect(),

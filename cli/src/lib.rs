@@ -15,7 +15,6 @@ mod compose;
 mod content;
 pub mod context;
 mod dashboard;
-mod docker_context;
 pub mod doctor;
 mod down;
 mod events;
@@ -38,6 +37,7 @@ pub mod parser;
 pub mod prompt;
 mod ps;
 mod rejoin;
+pub mod remote;
 mod restart;
 mod restore;
 mod run;
@@ -143,7 +143,7 @@ pub enum Command {
     Login(login::Login),
     Logout(logout::Logout),
     #[command(subcommand)]
-    Context(docker_context::ContextCommand),
+    Context(remote::contexts::ContextCommand),
     Completion(completion::Completion),
     Candidates(completion::candidates::Candidates),
 }
@@ -280,6 +280,12 @@ pub fn run_without_daemon(run: impl FnOnce(&mut StdoutLock<'static>) -> Result<E
         eprintln!("Error: {error:#}");
         ExitCode::FAILURE
     })
+}
+
+/// Prints an error that occurred before a command could start, and returns its exit code.
+pub fn exit_with(error: &anyhow::Error) -> ExitCode {
+    eprint!("{}", failure::format_error(error));
+    ExitCode::from(failure::exit_code(error))
 }
 
 /// Whether the error only means that the reader closed the output pipe.

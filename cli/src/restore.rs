@@ -54,7 +54,7 @@ impl Restore {
         let what = || format!("cannot restore from {name}");
         let head = Preamble::read(&mut input).with_context(what)?;
         let key = self.key(cx, &head.header)?;
-        let started = ensure_daemon(&cx.socket, &self.daemon, &mut cx.err)?;
+        let started = ensure_daemon(cx, &self.daemon)?;
         let settings = pb::RestoreHead {
             advertise_addr: self.advertise_addr,
             listen_addr: self.listen_addr,

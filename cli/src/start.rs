@@ -61,11 +61,21 @@ impl StartMethod {
     }
 }
 
-/// Ensures that a daemon is listening on `socket`, and returns how it was started.
+/// Ensures that the daemon is listening, and returns how it was started. A remote daemon is never started.
 ///
 /// # Errors
 /// If the daemon cannot be started, or does not respond in time. The error quotes the end of its log.
-pub fn ensure_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Write) -> Result<StartMethod> {
+pub fn ensure_daemon(cx: &mut crate::Context, options: &DaemonOptions) -> Result<StartMethod> {
+    if cx.is_remote() && options.state_dir.is_none() && !options.no_systemd {
+        return Ok(StartMethod::AlreadyRunning);
+    }
+    let socket = cx
+        .local_socket("starting a daemon with --state-dir or --no-systemd", "run this command on the node")?
+        .to_owned();
+    ensure_local_daemon(&socket, options, &mut cx.err)
+}
+
+fn ensure_local_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Write) -> Result<StartMethod> {
     let state_dir = options.state_dir.as_deref();
     // The unit runs a daemon with the default paths.
     let has_default_paths = state_dir.is_none() && socket == Path::new(DEFAULT_SOCKET);
@@ -220,7 +230,7 @@ mod tests {
         let socket = dir.path().join("s");
         let _listener = UnixListener::bind(&socket).expect("a socket");
         let mut err = Vec::new();
-        let started = ensure_daemon(&socket, &DaemonOptions::default(), &mut err).expect("it answers");
+        let started = ensure_local_daemon(&socket, &DaemonOptions::default(), &mut err).expect("it answers");
         assert!(matches!(started, StartMethod::AlreadyRunning));
         assert!(err.is_empty());
     }

@@ -4,6 +4,7 @@ use crate::Context;
 use crate::output::{Struct, Value, inspect};
 use anyhow::Result;
 use rswarm_proto::build_commit;
+use std::io::Write as _;
 
 /// Show the client and daemon versions
 #[derive(Debug, clap::Args)]
@@ -14,13 +15,18 @@ pub struct Version {
 }
 
 impl Version {
-    /// Runs the command. An unresponsive daemon is not an error.
+    /// Runs the command. An unresponsive local daemon is not an error.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let status = async { cx.client().await.ok()?.brief_status().await.ok() }.await;
         let daemon =
             status.as_ref().map(|status| BuildInfo { version: &status.version, commit: &status.commit });
         let client = BuildInfo { version: env!("CARGO_PKG_VERSION"), commit: build_commit::get() };
-        cx.print(&render(client, daemon, self.format.as_deref())?)
+        cx.print(&render(client, daemon, self.format.as_deref())?)?;
+        cx.out.flush()?;
+        if cx.is_remote() {
+            cx.client().await?;
+        }
+        Ok(())
     }
 }
 

@@ -8,6 +8,7 @@ mod error;
 pub mod lists;
 mod newer_options;
 mod retrying_channel;
+pub mod ssh;
 
 pub use container::Container;
 pub use error::Error;
@@ -125,7 +126,8 @@ fn build_clients(channel: Channel, retrying: RetryingChannel) -> Client {
     }
 }
 
-fn daemon_unreachable_error(socket: &Path, error: &std::io::Error) -> Error {
+/// Explains why a connection to the daemon's socket has failed.
+pub fn daemon_unreachable_error(socket: &Path, error: &std::io::Error) -> Error {
     // `rswarm lab env` exports a path below LAB/sockets/.
     let is_lab =
         socket.ancestors().any(|it| it.ends_with("sockets") && it.with_file_name("lab.json").exists());

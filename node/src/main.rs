@@ -12,6 +12,7 @@ use rswarm::config::Flags;
 use rswarm_bench as bench;
 use rswarm_chaos::command::{drill, lab, sim};
 use rswarm_cli::context::Context;
+use rswarm_cli::remote::{DaemonSelector, dial_stdio};
 use rswarm_cli::{run_with_daemon, run_without_daemon};
 use rswarm_demo::Demo;
 use std::path::PathBuf;
@@ -21,10 +22,8 @@ use std::process::ExitCode;
 #[derive(Debug, Parser)]
 #[command(name = "rswarm", version, disable_help_subcommand = true, arg_required_else_help = true)]
 struct Cli {
-    /// Daemon socket to connect to
-    #[arg(long, global = true, env = "RSWARM_SOCKET", value_name = "PATH", default_value = rswarm_client::DEFAULT_SOCKET,
-        help_heading = "Global options")]
-    socket: PathBuf,
+    #[command(flatten)]
+    selector: DaemonSelector,
     /// Allow stale reads: the manager serves `ls`, `ps` and `inspect` from its local state, which works without a
     /// leader. The age of the state is printed as well
     #[arg(long, global = true, help_heading = "Global options")]
@@ -41,6 +40,17 @@ enum Command {
     #[command(flatten)]
     WithDaemon(rswarm_cli::Command),
     Ui(rswarm_ui::Ui),
+    #[command(flatten)]
+    Local(LocalCommand),
+}
+
+// The commands that always act on this machine.
+#[derive(Debug, Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "only one value is ever created")]
+enum LocalCommand {
+    /// Relay standard input and output to the daemon, for a client that connects over SSH
+    #[command(hide = true)]
+    DialStdio,
     Lab(lab::Command),
     Bench(bench::command::Command),
     Sim(sim::Command),
@@ -63,24 +73,35 @@ fn main() -> ExitCode {
     let dispatched = rswarm_chaos::lab::dispatch().or_else(rswarm::handover::dispatch);
     let dispatched = dispatched.or_else(rswarm_demo::stamp::dispatch).or_else(bench::exec::floor::dispatch);
     let dispatched = dispatched.or_else(rswarm::gateway::process::dispatch).or_else(bench::gateway::dispatch);
-    if let Some(code) = dispatched.or_else(rswarm::systemd::dispatch) {
+    if let Some(code) = dispatched.or_else(rswarm::systemd::dispatch).or_else(dial_stdio::run_if_named_docker)
+    {
         return code;
     }
     let parsed = rswarm_cli::parser::parse(std::env::args_os());
-    let Cli { socket, stale, command } = parsed.unwrap_or_else(|error| error.exit());
+    run(parsed.unwrap_or_else(|error| error.exit())).unwrap_or_else(|error| rswarm_cli::exit_with(&error))
+}
+
+fn run(Cli { selector, stale, command }: Cli) -> anyhow::Result<ExitCode> {
     let context =
-        |socket| Context::with_stdio(socket, stale, Cli::command, rswarm::doctor::check_without_daemon);
+        |address| Context::with_stdio(address, stale, Cli::command, rswarm::doctor::check_without_daemon);
+    Ok(match command {
+        Command::WithDaemon(command) => run_with_daemon(command, context(selector.resolve()?)),
+        Command::Ui(ui) => ui.run(context(selector.resolve()?)),
+        Command::Local(command) => run_locally(command, selector.local_socket()?),
+    })
+}
+
+fn run_locally(command: LocalCommand, socket: PathBuf) -> ExitCode {
     match command {
-        Command::WithDaemon(command) => run_with_daemon(command, context(socket)),
-        Command::Ui(ui) => ui.run(context(socket)),
-        Command::Lab(lab) => run_without_daemon(|out| lab.run(daemon::validate_config, out)),
-        Command::Drill(drill) => run_without_daemon(|out| drill.run(socket, out)),
-        Command::Sim(sim) => run_without_daemon(|out| sim.run(out)),
-        Command::Bench(bench) => run_without_daemon(|out| bench.run(out)),
-        Command::BenchMember(member) => member.run(),
-        Command::Daemon(flags) => daemon::run_in_foreground(flags, socket),
-        Command::PrepareShutdown(command) => run_without_daemon(|out| command.run(socket, out)),
-        Command::Demo(demo) => demo.run(),
-        Command::Reference(reference) => run_without_daemon(|_| reference.run(Cli::command())),
+        LocalCommand::DialStdio => dial_stdio::run(&socket),
+        LocalCommand::Lab(lab) => run_without_daemon(|out| lab.run(daemon::validate_config, out)),
+        LocalCommand::Drill(drill) => run_without_daemon(|out| drill.run(socket, out)),
+        LocalCommand::Sim(sim) => run_without_daemon(|out| sim.run(out)),
+        LocalCommand::Bench(bench) => run_without_daemon(|out| bench.run(out)),
+        LocalCommand::BenchMember(member) => member.run(),
+        LocalCommand::Daemon(flags) => daemon::run_in_foreground(flags, socket),
+        LocalCommand::PrepareShutdown(command) => run_without_daemon(|out| command.run(socket, out)),
+        LocalCommand::Demo(demo) => demo.run(),
+        LocalCommand::Reference(reference) => run_without_daemon(|_| reference.run(Cli::command())),
     }
 }

@@ -72,7 +72,7 @@ impl Ui {
             open(&address);
         }
         let ages = SharedResponseAge::default();
-        let reader = rswarm_client::connect(&cx.socket, Some(ages.clone())).await?;
+        let reader = cx.connect(Some(ages.clone())).await?;
         let serving = server::serve(listener, access, client, reader, ages);
         if tokio::time::timeout(SESSION_LIFETIME, serving).await.is_err() {
             writeln!(cx.err, "Stopping the web UI after {} hours.", SESSION_LIFETIME.as_secs() / 3600)?;

@@ -44,7 +44,7 @@ impl Dashboard {
             return Err(failure.with_help("use `rswarm status` to list problems").into());
         }
         let ages = SharedResponseAge::default();
-        let mut client = rswarm_client::connect(&cx.socket, Some(ages.clone())).await?;
+        let mut client = cx.connect(Some(ages.clone())).await?;
         SnapshotResponses::check(&mut client).await?;
         let (sender, mut snapshots) = watch::channel(Snapshot::default());
         tokio::spawn(fetch::watch_snapshots(client.clone(), ages, sender));

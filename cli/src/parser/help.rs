@@ -54,6 +54,7 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
     ("compose ps", &["rswarm compose ps", "rswarm compose ps -p shop --all"]),
     ("config create", &["rswarm config create nginx.conf ./nginx.conf"]),
     ("config update", &["rswarm config update nginx.conf ./nginx.conf"]),
+    ("context create", &["rswarm context create prod ssh://root@n1"]),
     ("context docker", &["rswarm context docker"]),
     ("cp", &["rswarm cp web.1:/etc/nginx/nginx.conf .", "rswarm cp page.html web.1:/usr/share/nginx/html/"]),
     ("dashboard", &["rswarm dashboard"]),
@@ -193,7 +194,7 @@ fn top_level_help(root: &Command) -> String {
          {groups}\n\
          {examples}\n\n\
          {header}Options:{header:#}\n  \
-         --socket PATH  Daemon socket to connect to [env: RSWARM_SOCKET]\n  \
+         -H URL         Node to connect to, such as ssh://root@n1 [env: RSWARM_HOST]\n  \
          --stale        Allow stale reads (works without a leader)\n\n\
          Run `rswarm help` for all commands, or `rswarm help COMMAND` for details.\n"
     )

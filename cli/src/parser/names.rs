@@ -115,8 +115,9 @@ pub fn expand_alias(root: &Command, mut args: Vec<OsString>) -> Vec<OsString> {
 /// The position of the command: the first argument that is neither a global option nor its value.
 fn command_position(root: &Command, args: &[OsString]) -> Option<usize> {
     let has_value = |arg: &Arg, word: &str| {
-        arg.get_action().takes_values()
-            && arg.get_long().is_some_and(|name| word.strip_prefix("--") == Some(name))
+        let is_long = arg.get_long().is_some_and(|name| word.strip_prefix("--") == Some(name));
+        let is_short = arg.get_short().is_some_and(|letter| word.chars().eq(['-', letter]));
+        arg.get_action().takes_values() && (is_long || is_short)
     };
     let mut at = 1;
     loop {

@@ -107,8 +107,10 @@ pub async fn deploy(
     if is_compose {
         anonymous::warn_of_takeover(cx, &mut client, &names).await?;
         let specs = declared.services.values().map(|service| &service.spec);
+        // A laptop's files say nothing about the nodes, so assume that the paths are meant to exist.
+        let is_remote = cx.is_remote();
         cx.print_warnings(&limit_created_paths(specs, &mut declared.create_paths, |path| {
-            Path::new(path).exists()
+            is_remote || Path::new(path).exists()
         }))?;
     }
     let declared_set =

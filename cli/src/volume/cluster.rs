@@ -20,7 +20,7 @@ pub async fn list(client: &mut Client) -> Result<pb::ListClusterVolumesResponse>
 /// All volumes of the cluster, even on a worker. `None` if the node is not in a cluster, or its managers are too old to
 /// track volumes.
 pub async fn list_if_tracked(cx: &Context) -> Result<Option<pb::ListClusterVolumesResponse>> {
-    let mut client = rswarm_client::connect_or_masked(&cx.socket).await?;
+    let mut client = cx.connect_or_masked().await?;
     if client.brief_status().await?.state() != pb::status_response::State::Active {
         return Ok(None);
     }

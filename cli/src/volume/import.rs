@@ -41,6 +41,13 @@ pub struct Import {
 
 impl Import {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
+        // The daemon reads a directory itself, so it would import its own machine's files.
+        if self.from_docker || self.source.is_dir() {
+            cx.local_socket(
+                "importing a directory",
+                "send an archive: tar -C DIRECTORY -c . | rswarm volume import VOLUME -",
+            )?;
+        }
         let (mut client, name) = (cx.client().await?, &self.volume);
         let source =
             if self.from_docker { docker_volume_dir(&self.source).await? } else { self.source.clone() };

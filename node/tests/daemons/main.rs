@@ -28,6 +28,7 @@ mod pid_limit;
 mod rejections;
 mod relative_mounts;
 mod released;
+mod remote;
 #[path = "../sandbox/mod.rs"]
 mod sandbox;
 mod sets;

@@ -257,7 +257,7 @@ mod tests {
             ("rswarm service top web", "use `rswarm top`, without `service`"),
             ("rswarm node add n2", "`rswarm join-token worker` prints"),
             ("rswarm stack show shop", "`rswarm stack services STACK`"),
-            ("rswarm context use default", "contexts belong to the Docker CLI"),
+            ("rswarm context show", "`rswarm context ls`"),
             // The commands with these names would do more than the user intended.
             ("rswarm node leave n1", "none"),
             ("rswarm service down web", "none"),
@@ -292,7 +292,7 @@ mod tests {
     #[test]
     fn a_tip_about_an_option_fits_the_command() {
         for (line, report) in [
-            ("rswarm -c x service ls", "select another daemon by its socket"),
+            ("rswarm -c x service ls", "select another daemon"),
             ("rswarm network inspect -v back", "`rswarm service inspect SERVICE`"),
             (
                 "rswarm image inspect --platform linux/arm64 nginx",

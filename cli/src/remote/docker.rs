@@ -2,17 +2,10 @@
 
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
-use clap::Subcommand;
 use serde_json::json;
 use std::io;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-
-/// Configure other clients to connect to this node
-#[derive(Debug, Subcommand)]
-pub enum ContextCommand {
-    Docker(Docker),
-}
 
 /// Create a Docker CLI context for this node
 #[derive(Debug, clap::Args)]
@@ -25,23 +18,12 @@ pub struct Docker {
 /// File name of the Docker API socket, next to the daemon's socket.
 const SOCKET_NAME: &str = "docker.sock";
 
-impl ContextCommand {
-    pub fn run(self, cx: &mut Context) -> Result<()> {
-        match self {
-            Self::Docker(command) => command.run(cx),
-        }
-    }
-}
-
 impl Docker {
     pub fn run(self, cx: &mut Context) -> Result<()> {
-        if !is_valid_name(&self.name) {
-            let failure = Failure::usage_error(format!("invalid context name `{}`", self.name));
-            return Err(failure
-                .with_help("use letters, digits and `_.+-`; the name `default` is reserved")
-                .into());
-        }
-        let socket = std::path::absolute(cx.socket.with_file_name(SOCKET_NAME));
+        validate_name(&self.name)?;
+        let socket =
+            cx.local_socket("`context docker`", "use `docker context create NAME --docker host=ssh://HOST`")?;
+        let socket = std::path::absolute(socket.with_file_name(SOCKET_NAME));
         let socket = socket.context("cannot determine the current directory")?;
         let file = write(&docker_config_dir()?, &self.name, &socket).context("cannot write the context")?;
         writeln!(cx.out, "Wrote {}. To use the Docker CLI with this node, run:\n", file.display())?;
@@ -55,6 +37,15 @@ impl Docker {
         }
         Ok(())
     }
+}
+
+/// Checks the name of a context, by Docker's rules.
+pub(super) fn validate_name(name: &str) -> Result<(), Failure> {
+    if is_valid_name(name) {
+        return Ok(());
+    }
+    Err(Failure::usage_error(format!("invalid context name `{name}`"))
+        .with_help("use two or more letters, digits and `_.+-`; the name `default` is reserved"))
 }
 
 fn is_valid_name(name: &str) -> bool {
