@@ -104,7 +104,19 @@ impl Run {
             return Ok(());
         }
         let ended = match wait_for_start(cx, &mut client, &created).await {
-            Ok(task) => Attach::for_task(task, stdin, self.sig_proxy, self.detach_keys).listen(cx).await,
+            Ok(task) => {
+                match Attach::for_task(task, stdin, self.sig_proxy, self.detach_keys).listen(cx).await {
+                    // The stream broke, but the job may be halfway through a migration.
+                    Err(error) if !error.is::<SilentExit>() && !error.is::<std::io::Error>() => {
+                        let failure = Failure::general(format!("`{name}` may still be running: {error:#}"));
+                        let help = format!(
+                            "follow it with `rswarm logs -f {name}`, and remove it with `rswarm service rm {name}`"
+                        );
+                        return Err(failure.with_help(help).into());
+                    }
+                    ended => ended,
+                }
+            }
             Err(error) => Err(error),
         };
         if matches!(ended, Ok(SessionEnd::Detached)) {

@@ -46,6 +46,8 @@ impl From<&Status> for Error {
                 failed("lost the connection to the daemon")
                     .with_help("check the daemon log and `rswarm status`")
             }
+            _ if message.starts_with("h2 protocol error") => failed("the connection was interrupted")
+                .with_help("a node, the leader or the network may have failed; see `rswarm status`"),
             Code::Unimplemented if message.is_empty() => failed("the daemon does not support this request")
                 .with_help("it runs a different version; see `rswarm version`"),
             code if message.is_empty() => failed(code.description()),

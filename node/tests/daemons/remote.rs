@@ -12,7 +12,8 @@ echo "$2" >>"$HOME/logins"
 [ "$2" = n1 ] || { echo "Permission denied (publickey)." >&2; exit 255; }
 printf 'Welcome\nto n1'
 shift 2
-cd / && exec sh -c "$*"
+echo $$ >"$HOME/pid"
+cd / && exec "$@"
 "#;
 
 struct Laptop {
@@ -118,4 +119,15 @@ fn a_remote_command_never_acts_on_this_machine_instead() {
         laptop.expect(script, code, text);
     }
     assert!(!laptop.home.join("state").exists());
+}
+
+#[test]
+fn a_job_keeps_running_if_the_connection_breaks() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
+    let laptop = Laptop::new(&sandbox, &nodes[0]);
+    let script = "rswarm -H $URL run --name job rswarm/demo >output &
+        timeout 60 sh -c 'until [ -s output ]; do sleep .1; done'; kill -9 $(cat pid); wait $!";
+    laptop.expect(script, 1, "`job` may still be running");
+    laptop.expect("rswarm -H $URL service ps job --format {{.DesiredState}}", 0, "Running");
 }
