@@ -141,3 +141,13 @@ fn a_corrupt_archive_fails_without_panicking() {
         let _ = put(to.path(), "/x", &named("src"), &damaged);
     }
 }
+
+#[test]
+fn an_interrupted_copy_leaves_the_old_file() {
+    let (from, to) = (tree(), tempfile::tempdir().unwrap());
+    fs::write(to.path().join("file"), "old").unwrap();
+    let archive = packed(from.path(), "/src/deep/file");
+    put(to.path(), "/file", &named("file"), &archive[..50_000]).unwrap_err();
+    assert_eq!(fs::read_to_string(to.path().join("file")).unwrap(), "old");
+    assert_eq!(fs::read_dir(to.path()).unwrap().count(), 1);
+}

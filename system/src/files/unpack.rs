@@ -4,11 +4,12 @@ use super::{DEPTH_MAX, IdRange, Root, find, invalid_input};
 use crate::tarball::{Entry, Kind, Reader};
 use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, chownat, fchmod, fchown,
-    fstat, futimens, linkat, mkdirat, mknodat, openat2, statat, symlinkat, unlinkat, utimensat,
+    fstat, futimens, linkat, mkdirat, mknodat, openat2, renameat, statat, symlinkat, unlinkat, utimensat,
 };
 use rustix::io::Errno;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
@@ -190,24 +191,21 @@ impl Base {
             (Some(_), Kind::Directory) => {
                 return Err(invalid_input("cannot overwrite a non-directory with a directory"));
             }
+            (Some(_), Kind::File) => {}
             (Some(_), _) => unlinkat(&parent, *name, AtFlags::empty())?,
         }
         let mode = Mode::from_raw_mode(entry.mode & if archive { 0o7777 } else { 0o777 });
         let to_host = |id: u32| self.ids.filter(|_| archive).map_or(Ok(id), |ids| ids.host_id(id));
         let (uid, gid) = (Some(Uid::from_raw(to_host(entry.uid)?)), Some(Gid::from_raw(to_host(entry.gid)?)));
         match entry.kind {
-            Kind::File => {
-                let flags =
-                    OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                let file = openat2(&parent, *name, flags, Mode::from_raw_mode(0o600), RESOLVE_FLAGS)?;
-                let mut file = File::from(file);
+            Kind::File => write_atomically(&parent, name, |mut file| {
                 io::copy(data, &mut file)?;
                 if archive {
                     fchown(&file, uid, gid)?;
                 }
                 fchmod(&file, mode)?;
                 Ok(futimens(&file, &timestamps(entry.mtime))?)
-            }
+            }),
             Kind::Directory => {
                 if present.is_none() {
                     mkdirat(&parent, *name, Mode::from_raw_mode(0o700))?;
@@ -269,6 +267,21 @@ impl Base {
 
 const RESOLVE_FLAGS: ResolveFlags =
     ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS).union(ResolveFlags::NO_MAGICLINKS);
+
+/// Writes a file under a temporary name and renames it, so that an interrupted copy leaves the old file intact.
+fn write_atomically(
+    parent: &OwnedFd,
+    name: &[u8],
+    write: impl FnOnce(File) -> io::Result<()>,
+) -> io::Result<()> {
+    let temporary = format!(".rswarm-cp-{:016x}", RandomState::new().hash_one(name));
+    let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let file = openat2(parent, &temporary, flags, Mode::from_raw_mode(0o600), RESOLVE_FLAGS)?;
+    write(file.into()).and_then(|()| Ok(renameat(parent, &temporary, parent, name)?)).inspect_err(|_| {
+        // The first error is the one to report.
+        let _ = unlinkat(parent, &temporary, AtFlags::empty());
+    })
+}
 
 fn timestamps(mtime: i64) -> Timestamps {
     let time = Timespec { tv_sec: mtime, tv_nsec: 0 };
