@@ -97,7 +97,7 @@ fn render(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
     match status.state() {
         State::Active => format_active_status(status, now_ms),
         State::Inactive => Ok("This node is not part of a cluster.\n\n\
-             Start one here with `rswarm init`, or join one with `rswarm join --token TOKEN HOST:2377`.\n"
+             On that node, start one with `rswarm init`, or join one with `rswarm join --token TOKEN HOST:2377`.\n"
             .into()),
         State::Pending => {
             let mut text = "This node belongs to a cluster but has not reached it yet.\n".to_owned();

@@ -65,6 +65,9 @@ impl FromStr for SshAddress {
         if socket.is_some_and(|path| !is_plain(path, "/")) {
             return Err(invalid("the socket path may contain only letters, digits and `/._-+`"));
         }
+        if socket.is_some_and(|path| path.ends_with("/docker.sock")) {
+            return Err(invalid("docker.sock is for Docker's clients, so leave out the path"));
+        }
         Ok(Self {
             url: url.into(),
             user: user.map(Into::into),
@@ -133,7 +136,8 @@ async fn open_channel(address: SshAddress) -> Result<Channel> {
     Ok(base_endpoint().connect_with_connector_lazy(connector))
 }
 
-/// Starts `ssh` and waits for the greeting. `ssh` exits when the returned stream is closed.
+/// Starts `ssh` and waits for the greeting. `ssh` exits by itself after the returned stream is closed. It is not
+/// killed, because it may be the control master of other sessions.
 async fn dial(address: &SshAddress) -> Result<BufReader<UnixStream>> {
     let failed = |why: &str| Error::new(Code::Unavailable, format!("cannot connect to {address}: {why}"));
     let (mut ssh, stream) = spawn(address).map_err(|error| failed(&error.to_string()))?;
@@ -148,7 +152,8 @@ async fn dial(address: &SshAddress) -> Result<BufReader<UnixStream>> {
     }
     let code =
         tokio::time::timeout(EXIT_TIMEOUT, ssh.wait()).await.ok().and_then(|status| status.ok()?.code());
-    drop(ssh);
+    // This fails if it has already exited.
+    let _ = ssh.start_kill();
     let output =
         tokio::time::timeout(EXIT_TIMEOUT, stderr).await.ok().and_then(Result::ok).unwrap_or_default();
     let lines: Vec<&str> = output
@@ -173,7 +178,7 @@ fn spawn(address: &SshAddress) -> io::Result<(Child, UnixStream)> {
     let mut ssh = Command::new("/bin/sh");
     ssh.args(["-c", r#"trap '' INT QUIT; exec ssh "$@""#, "sh"]).args(ssh_arguments(address));
     ssh.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs)).stderr(Stdio::piped());
-    Ok((ssh.kill_on_drop(true).spawn()?, UnixStream::from_std(ours)?))
+    Ok((ssh.spawn()?, UnixStream::from_std(ours)?))
 }
 
 fn ssh_arguments(address: &SshAddress) -> Vec<String> {
@@ -222,9 +227,20 @@ mod tests {
 
     #[test]
     fn malformed_addresses_options_and_shell_syntax_are_rejected() {
-        for rest in
-            ["", "-v", "-v@n1", "a:b@n1", "n1:x", "n1:70000", "::1", "n1/a;b", "n1/$HOME", "a b", "@n1"]
-        {
+        for rest in [
+            "",
+            "-v",
+            "-v@n1",
+            "a:b@n1",
+            "n1:x",
+            "n1:70000",
+            "::1",
+            "n1/a;b",
+            "n1/$HOME",
+            "a b",
+            "n1/docker.sock",
+            "@n1",
+        ] {
             assert!(format!("ssh://{rest}").parse::<SshAddress>().is_err(), "{rest}");
         }
     }

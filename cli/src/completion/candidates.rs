@@ -28,6 +28,11 @@ impl Candidates {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut root = (cx.build_command)();
         root.build();
+        // `cx` is the default daemon, whose names would be those of another cluster.
+        let first = self.words.get(1).map(|word| word.to_string_lossy()).unwrap_or_default();
+        if ["-H", "--context", "context"].iter().any(|prefix| first.starts_with(prefix)) {
+            return Ok(());
+        }
         let mut args = expand_alias(&root, self.words);
         let option = split_option(&mut args);
         let (Some(kinds), Some(last)) = (expected_value_name(&root, &args), args.last()) else {

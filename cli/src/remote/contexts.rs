@@ -100,7 +100,9 @@ impl ContextCommand {
 }
 
 fn warn_if_overridden(cx: &mut Context) -> Result<()> {
-    let variable = ["RSWARM_SOCKET", "RSWARM_HOST"].into_iter().find(|name| std::env::var_os(name).is_some());
+    let variable = ["RSWARM_SOCKET", "RSWARM_HOST", "RSWARM_CONTEXT"]
+        .into_iter()
+        .find(|name| std::env::var_os(name).is_some());
     let warning = variable.map(|name| format!("{name} is set, and overrides the current context"));
     Ok(cx.print_warnings(warning.as_slice())?)
 }

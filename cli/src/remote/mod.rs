@@ -52,14 +52,14 @@ pub struct DaemonSelector {
     /// Node to connect to, such as ssh://root@n1; goes before the command [env: RSWARM_HOST]
     #[arg(short = 'H', value_name = "URL", help_heading = "Global options")]
     daemon_address: Option<DaemonAddress>,
-    /// Named context to use; goes before the command
+    /// Named context to use; goes before the command [env: RSWARM_CONTEXT]
     #[arg(long, value_name = "NAME", help_heading = "Global options")]
     context: Option<String>,
 }
 
 impl DaemonSelector {
-    /// The selected daemon. Options take precedence over `RSWARM_SOCKET`, `RSWARM_HOST` and the current context, in
-    /// that order.
+    /// The selected daemon. Options take precedence over `RSWARM_SOCKET`, `RSWARM_HOST`, `RSWARM_CONTEXT` and the
+    /// current context, in that order.
     ///
     /// # Errors
     /// If the selection is ambiguous or invalid. It never falls back to another daemon.
@@ -71,7 +71,12 @@ impl DaemonSelector {
             (None, None, None) => match (variable("RSWARM_SOCKET")?, variable("RSWARM_HOST")?) {
                 (Some(socket), _) => Ok(DaemonAddress::Unix(socket.into())),
                 (None, Some(host)) => host.to_string_lossy().parse().context("invalid RSWARM_HOST"),
-                (None, None) => ContextFile::load().and_then(|file| file.address(file.current())),
+                (None, None) => {
+                    let (file, name) = (ContextFile::load()?, variable("RSWARM_CONTEXT")?);
+                    file.address(
+                        &name.as_deref().map_or(file.current().into(), |name| name.to_string_lossy()),
+                    )
+                }
             },
             _ => Err(Failure::usage_error("use only one of -H, --context and --socket").into()),
         }

@@ -45,7 +45,7 @@ impl Import {
         if self.from_docker || self.source.is_dir() {
             cx.local_socket(
                 "importing a directory",
-                "send an archive: tar -C DIRECTORY -c . | rswarm volume import VOLUME -",
+                "send an archive: tar -C DIRECTORY -c . | rswarm -H URL volume import VOLUME -",
             )?;
         }
         let (mut client, name) = (cx.client().await?, &self.volume);

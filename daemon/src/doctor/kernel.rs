@@ -31,6 +31,13 @@ pub(crate) async fn missing_features() -> Vec<(NodeCondition, bool)> {
     match host::missing_features().await {
         Ok(features) => {
             let describe = |feature: host::MissingFeature| {
+                if !is_initial_user_namespace() {
+                    let message = format!(
+                        "{} is not available in this user namespace, and is needed for {}",
+                        feature.module, feature.purpose
+                    );
+                    return (condition(message, "run the node or its lab as root".into()), feature.required);
+                }
                 let message =
                     format!("the kernel lacks {}, which is needed for {}", feature.module, feature.purpose);
                 (condition(message, feature.fix()), feature.required)

@@ -96,6 +96,8 @@ fn options_override_variables_which_override_the_current_context() {
         ("RSWARM_HOST=$URL RSWARM_SOCKET=$HOME/none rswarm nodes", 1, "no rswarm daemon is listening"),
         ("RSWARM_SOCKET=$HOME/none rswarm -H $URL nodes", 0, "Leader"),
         ("rswarm -H $URL nodes --socket $HOME/none", 2, "use only one of"),
+        ("RSWARM_CONTEXT=test rswarm nodes", 1, "no such context: test"),
+        ("echo [$(rswarm candidates -- rswarm -H ssh://n2 node rm '')]", 0, "[]"),
         ("rswarm context rm prod", 1, "is the current context"),
         ("rswarm context use default; rswarm context rm prod; rswarm context use prod", 1, "no such context"),
     ] {
