@@ -67,11 +67,13 @@ fn check_installation(root: &Path, prefix: &str) {
     let version = run(Command::new(&binary).arg("--socket").arg(root.join("none.sock")).arg("version"));
     assert!(version.starts_with(&format!("Client:  {VERSION} ({COMMIT})\n")), "{version}");
 
+    let zsh_directory = if prefix == "usr" { "vendor-completions" } else { "site-functions" };
     for (file, expected) in [
         ("lib/systemd/system/rswarm.service", &*format!("ExecStart=/{prefix}/bin/rswarm daemon\n")),
         ("share/bash-completion/completions/rswarm", "service"),
         ("share/fish/vendor_completions.d/rswarm.fish", "service"),
-        ("share/zsh/site-functions/_rswarm", "service"),
+        (&format!("share/zsh/{zsh_directory}/_rswarm"), "service"),
+        ("share/doc/rswarm/CHANGELOG.md", VERSION),
         ("share/doc/rswarm/copyright", "Apache License"),
         ("share/doc/rswarm/THIRD-PARTY-NOTICES", "GNU LESSER GENERAL PUBLIC LICENSE"),
         ("share/doc/rswarm/rust-standard-library.html", "Rust Standard Library"),

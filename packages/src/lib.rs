@@ -20,6 +20,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+const ZSH_COMPLETION: &str = "share/zsh/site-functions/_rswarm";
 const LICENSE: &str = include_str!("../../LICENSE");
 const UNIT: &str = include_str!("../../node/systemd/rswarm.service");
 /// The binary's path in the systemd unit, which is also where the tarball installs it.
@@ -54,7 +55,8 @@ pub fn build_release(binary: &Path, toolchain: &Toolchain, directory: &Path) -> 
     let mut files = vec![
         Entry::file("share/bash-completion/completions/rswarm", binary.completion("bash")?),
         Entry::file("share/fish/vendor_completions.d/rswarm.fish", binary.completion("fish")?),
-        Entry::file("share/zsh/site-functions/_rswarm", binary.completion("zsh")?),
+        Entry::file(ZSH_COMPLETION, binary.completion("zsh")?),
+        Entry::file("share/doc/rswarm/CHANGELOG.md", include_str!("../../CHANGELOG.md")),
         Entry::file("share/doc/rswarm/copyright", LICENSE),
         Entry::file("share/doc/rswarm/THIRD-PARTY-NOTICES", notices::render(&crates, toolchain)?),
         Entry::file(
@@ -72,6 +74,10 @@ pub fn build_release(binary: &Path, toolchain: &Toolchain, directory: &Path) -> 
     fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
     let release = Release::new(target, directory);
     write(&release.tarball, &archive::tarball(&install_under("usr/local", &files))?)?;
+    // Debian's zsh searches `site-functions` only under /usr/local.
+    for file in files.iter_mut().filter(|file| file.path == ZSH_COMPLETION) {
+        file.path = "share/zsh/vendor-completions/_rswarm".into();
+    }
     write(&release.deb, &archive::build_deb(&install_under("usr", &files), target)?)?;
     write(&release.sbom, sbom.as_bytes())?;
     write(&release.installer, include_bytes!("../install.sh"))?;
