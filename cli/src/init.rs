@@ -16,7 +16,7 @@ pub struct Init {
     #[arg(long, value_name = "IP|INTERFACE[:PORT]")]
     advertise_addr: Option<String>,
     /// Address or interface to listen on
-    #[arg(long, value_name = "IP|INTERFACE[:PORT]", default_value = "")]
+    #[arg(long, value_name = "IP|INTERFACE[:PORT]", default_value = "", hide_default_value = true)]
     listen_addr: String,
     /// Name of the cluster
     #[arg(long, default_value = "default")]

@@ -20,7 +20,7 @@ pub struct Join {
     #[arg(long, value_name = "IP|INTERFACE[:PORT]")]
     advertise_addr: Option<String>,
     /// Address or interface to listen on
-    #[arg(long, value_name = "IP|INTERFACE[:PORT]", default_value = "")]
+    #[arg(long, value_name = "IP|INTERFACE[:PORT]", default_value = "", hide_default_value = true)]
     listen_addr: String,
     /// Availability of the node
     #[arg(long, value_enum, default_value_t)]

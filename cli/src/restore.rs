@@ -31,10 +31,10 @@ pub struct Restore {
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
     /// Address or interface advertised to other nodes; required if the machine has several
-    #[arg(long, value_name = "IP|INTERFACE[:PORT]", default_value = "")]
+    #[arg(long, value_name = "IP|INTERFACE[:PORT]", default_value = "", hide_default_value = true)]
     advertise_addr: String,
     /// Address or interface to listen on
-    #[arg(long, value_name = "IP|INTERFACE[:PORT]", default_value = "")]
+    #[arg(long, value_name = "IP|INTERFACE[:PORT]", default_value = "", hide_default_value = true)]
     listen_addr: String,
     /// Availability of the node
     #[arg(long, value_enum, default_value_t)]
