@@ -26,6 +26,11 @@ fn the_tutorial_and_the_guides_work_as_written() {
         guides(&summary).into_iter().partition(|page| EXCLUSIVE.contains(page));
     assert!(exclusive.len() == EXCLUSIVE.len() && !concurrent.is_empty(), "{exclusive:?}, {concurrent:?}");
     unjoined_nodes("manual", 3, |cluster| {
+        // Otherwise `init` or `join` would start a second daemon, in the host's state directory.
+        for node in ["n1", "n2", "n3"] {
+            let is_listening = || Ok(cluster.lab.node(node).rswarm(&["image", "ls"])?.code == 0);
+            eventually("the daemon is listening", 20, is_listening)?;
+        }
         run_page(cluster, "tutorial.md")?;
         thread::scope(|scope| {
             let readers: Vec<_> =
