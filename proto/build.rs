@@ -3,8 +3,9 @@
 
 use std::fmt::Write;
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 11] = [
     "rswarm/v1/api.proto",
+    "rswarm/v1/builds.proto",
     "rswarm/v1/cluster.proto",
     "rswarm/v1/containers.proto",
     "rswarm/v1/insight.proto",
