@@ -17,6 +17,7 @@ pub use retrying_channel::{RetryingChannel, SharedResponseAge};
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
 use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::builds_client::BuildsClient;
 use rswarm_proto::v1::containers_client::ContainersClient;
 use rswarm_proto::v1::control_client::ControlClient;
 use rswarm_proto::v1::event_log_client::EventLogClient;
@@ -45,6 +46,7 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Clients of a daemon's services.
 #[derive(Clone, Debug)]
 pub struct Client {
+    builds: BuildsClient<Channel>,
     /// The containers of this machine.
     pub containers: ContainersClient<Channel>,
     /// The cluster's objects.
@@ -115,6 +117,7 @@ fn base_endpoint() -> Endpoint {
 
 fn build_clients(channel: Channel, retrying: RetryingChannel) -> Client {
     Client {
+        builds: BuildsClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         containers: ContainersClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         control: ControlClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         local: LocalClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
@@ -156,6 +159,11 @@ pub fn daemon_unreachable_error(socket: &Path, error: &std::io::Error) -> Error 
 type ResponseFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 
 impl Client {
+    /// Image builds on the connected node. A build cannot be replayed, so calls are neither retried nor timed out.
+    pub fn builds(&self) -> BuildsClient<Channel> {
+        self.builds.clone()
+    }
+
     /// All nodes, with the ids of the leader and of the node that this command runs on.
     pub fn nodes(&mut self) -> ResponseFuture<'_, pb::ListNodesResponse> {
         Box::pin(async move {
