@@ -127,7 +127,10 @@ pub enum Operation {
     Run(Run),
     Copy(Copy),
     /// Creates a directory and its missing parents, owned by `user`, the current USER.
-    Workdir { path: String, user: String },
+    Workdir {
+        path: String,
+        user: String,
+    },
 }
 
 /// A RUN instruction.
@@ -184,12 +187,29 @@ pub enum Mount {
         readonly: bool,
         permissions: Permissions,
     },
-    Tmpfs { target: String, size_bytes: Option<u64> },
-    Secret { id: String, target: Option<String>, env: Option<String>, required: bool, permissions: Permissions },
+    Tmpfs {
+        target: String,
+        size_bytes: Option<u64>,
+    },
+    Secret {
+        id: String,
+        target: Option<String>,
+        env: Option<String>,
+        required: bool,
+        permissions: Permissions,
+    },
     /// The builder sets SSH_AUTH_SOCK to the first of these that the client forwards.
-    Ssh { id: String, target: String, required: bool, permissions: Permissions },
+    Ssh {
+        id: String,
+        target: String,
+        required: bool,
+        permissions: Permissions,
+    },
     /// An executable file, for a heredoc that starts with `#!`.
-    Script { target: String, content: String },
+    Script {
+        target: String,
+        content: String,
+    },
 }
 
 /// The owner and mode of a mount.
@@ -237,9 +257,23 @@ pub struct Copy {
 #[allow(missing_docs, reason = "the names and types say it")]
 pub enum CopySource {
     /// `pattern` is `.` or a normalized relative path, possibly with wildcards. With `--parents` it keeps its `/./`.
-    Path { pattern: String, unpack: bool },
-    Heredoc { name: String, content: String },
+    Path {
+        pattern: String,
+        unpack: bool,
+    },
+    Heredoc {
+        name: String,
+        content: String,
+    },
     /// `checksum` is `sha256:`, `sha384:` or `sha512:` and lower-case hexadecimal digits.
-    Url { url: String, checksum: Option<String>, unpack: bool },
-    Git { url: String, checksum: Option<String>, keep_git_dir: bool },
+    Url {
+        url: String,
+        checksum: Option<String>,
+        unpack: bool,
+    },
+    Git {
+        url: String,
+        checksum: Option<String>,
+        keep_git_dir: bool,
+    },
 }

@@ -1,0 +1,56 @@
+//! Plans a RUN instruction. Variables in the command are left to the shell.
+
+use super::state::State;
+use super::{Sources, mount};
+use crate::parse::{CommandLine, Heredoc, RunCommand};
+use crate::{Mount, Run};
+
+/// Returns the history entry and the operation.
+pub fn plan(state: &State, command: &RunCommand, sources: &Sources) -> Result<(String, Run), String> {
+    let budget = &state.build.budget;
+    let mut mounts = mount::plan(state, &command.mounts, sources)?;
+    let args = match &command.line {
+        CommandLine::Exec(args) => args.clone(),
+        CommandLine::Shell(line) => {
+            state.with_shell(&shell_command(line, &command.heredocs, &mut mounts)?)?
+        }
+    };
+    state.variables.charge(budget)?;
+    state.args.charge(budget)?;
+    let mut proxy_env = Vec::new();
+    for (name, value) in state.build.proxies.iter().filter(|(name, _)| state.variables.get(name).is_none()) {
+        budget.spend(value.len())?;
+        proxy_env.push(format!("{name}={value}"));
+    }
+    let history = match &state.args.assignments()[..] {
+        [] => format!("RUN {}", args.join(" ")),
+        declared => format!("RUN |{} {} {}", declared.len(), declared.join(" "), args.join(" ")),
+    };
+    let run = Run {
+        args,
+        env: state.variables.assignments(),
+        proxy_env,
+        user: state.text("User")?,
+        workdir: state.absolute(".")?,
+        shell: state.with_shell("")?.into_iter().next().unwrap_or_default(),
+        network: command.network,
+        mounts,
+    };
+    Ok((history, run))
+}
+
+/// A heredoc by itself is the script. With anything else in the line, the shell handles the redirections.
+fn shell_command(line: &str, heredocs: &[Heredoc], mounts: &mut Vec<Mount>) -> Result<String, String> {
+    let ([heredoc], []) = (heredocs, &Heredoc::extract(line).1[..]) else {
+        return Ok(Heredoc::join(line, heredocs));
+    };
+    let content = heredoc.content();
+    if !content.starts_with("#!") {
+        return Ok(content);
+    }
+    // The path is also the shell command.
+    let name = heredoc.file_name()?.replace(|c: char| !c.is_alphanumeric() && !"-.".contains(c), "_");
+    let target = format!("/dev/pipes/{name}");
+    mounts.push(Mount::Script { target: target.clone(), content });
+    Ok(target)
+}
