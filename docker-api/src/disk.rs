@@ -1,6 +1,6 @@
-//! Disk usage of this machine's images, containers and volumes.
+//! Disk usage of this machine's images, containers, volumes and build cache.
 
-use crate::{Api, Call, Failure, Reply, containers, images, pb};
+use crate::{Api, Call, Failure, Reply, build, containers, images, pb};
 use rswarm_formats::short::format_rfc3339;
 use serde_json::{Value as Json, json};
 
@@ -44,6 +44,7 @@ pub(crate) async fn df(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let images = image_usage(&images, &containers);
     let containers = container_usage(containers);
     let volumes = volume_usage(&volumes);
+    let cache = cache_usage(&build::cache::list(&client).await?);
     if call.version < SUMMARY_API_VERSION {
         let rendered = |image| images::for_version(image, call.version);
         return Ok(Reply::json(&json!({
@@ -51,7 +52,7 @@ pub(crate) async fn df(api: &Api, call: &Call) -> Result<Reply, Failure> {
             "Images": images.items.into_iter().map(rendered).collect::<Vec<_>>(),
             "Containers": containers.items,
             "Volumes": volumes.items,
-            "BuildCache": [],
+            "BuildCache": cache.items,
         })));
     }
     let verbose = call.query_flag("verbose");
@@ -59,7 +60,7 @@ pub(crate) async fn df(api: &Api, call: &Call) -> Result<Reply, Failure> {
         "ImageUsage": images.summary(verbose),
         "ContainerUsage": containers.summary(verbose),
         "VolumeUsage": volumes.summary(verbose),
-        "BuildCacheUsage": DiskUsage::default().summary(verbose),
+        "BuildCacheUsage": cache.summary(verbose),
     })))
 }
 
@@ -110,6 +111,19 @@ fn volume_usage(volumes: &[pb::Volume]) -> DiskUsage {
     let reclaimable_bytes =
         volumes.iter().filter(|it| it.users.is_empty()).filter_map(|it| it.size_bytes).sum();
     DiskUsage { active, items: volumes.iter().map(rendered).collect(), total_bytes, reclaimable_bytes }
+}
+
+fn cache_usage(records: &[pb::BuildCacheRecord]) -> DiskUsage {
+    DiskUsage {
+        items: records.iter().map(build::cache::render).collect(),
+        active: records.iter().filter(|record| record.in_use).count(),
+        total_bytes: records.iter().map(|record| record.size_bytes).sum(),
+        reclaimable_bytes: records
+            .iter()
+            .filter(|record| !record.in_use)
+            .map(|record| record.size_bytes)
+            .sum(),
+    }
 }
 
 #[cfg(test)]

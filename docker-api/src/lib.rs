@@ -7,6 +7,7 @@
 
 mod address;
 mod archive;
+mod build;
 mod call;
 mod connections;
 mod containers;
@@ -68,7 +69,7 @@ use rswarm_metrics::Metrics;
 use rswarm_proto::v1 as pb;
 use std::path::PathBuf;
 use std::sync::Arc;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, watch};
 use tonic::Status;
 
 /// The newest and oldest supported API versions.
@@ -97,6 +98,9 @@ pub(crate) struct Api {
     metrics: Metrics,
     limits: limits::SocketLimits,
     events: event_feed::EventFeed,
+    builds: Arc<build::Builds>,
+    /// Never sends. Dropping it closes the connections of buildx.
+    lifetime: watch::Sender<()>,
 }
 
 impl Api {
@@ -111,6 +115,8 @@ impl Api {
             no_op_updates: unchanged::NoOpUpdates::default(),
             limits: limits::SocketLimits::for_host(),
             events: event_feed::EventFeed::default(),
+            builds: Arc::default(),
+            lifetime: watch::Sender::default(),
         }
     }
 
@@ -133,6 +139,8 @@ impl Api {
             no_op_updates: unchanged::NoOpUpdates::default(),
             limits: limits::SocketLimits::for_container(),
             events: event_feed::EventFeed::default(),
+            builds: Arc::default(),
+            lifetime: watch::Sender::default(),
         }
     }
 

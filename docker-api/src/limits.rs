@@ -13,7 +13,7 @@ static CONTAINER_LARGE_BODIES: Semaphore = Semaphore::const_new(4);
 pub(crate) struct SocketLimits {
     /// The maximum number of open connections. Clients keep theirs open, especially to follow events or logs.
     pub(crate) connections: usize,
-    /// Limits exec and attach sessions.
+    /// Limits exec and attach sessions, and the connections of buildx.
     pub(crate) streams: Limiter,
     /// Limits archive copies from and to containers.
     pub(crate) copies: Limiter,

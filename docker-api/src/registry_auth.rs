@@ -1,32 +1,54 @@
-//! Registry credentials, which clients send in the `X-Registry-Auth` header.
+//! Registry credentials, which clients send in the `X-Registry-Auth` and `X-Registry-Config` headers.
 
 use crate::{AUTHOR, Client, Failure};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use bytes::Bytes;
 use http::HeaderMap;
 use rswarm_control::images::registry_host;
 use rswarm_control::model::ServiceSpec;
+use rswarm_formats::docker::get_ignoring_case;
 use serde_json::{Value as Json, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Parses the header into the cluster's credential format. Returns `None` for an empty object, which many clients send.
 pub(crate) fn read(headers: &HeaderMap) -> Result<Option<Json>, Failure> {
-    let wrong = || Failure::invalid("the X-Registry-Auth header is not Base64-encoded JSON");
-    let Some(header) = headers.get("x-registry-auth").filter(|header| !header.is_empty()) else {
-        return Ok(None);
+    Ok(convert(&decode(headers, "X-Registry-Auth")?))
+}
+
+/// The credentials for a build in the cluster's format, by registry host.
+pub(crate) fn read_all(headers: &HeaderMap) -> Result<BTreeMap<String, Bytes>, Failure> {
+    let entry = |(address, json): (&String, &Json)| {
+        let host = match address.rsplit("://").next()?.split('/').next()? {
+            "index.docker.io" | "registry-1.docker.io" => "docker.io",
+            host => host,
+        };
+        Some((host.to_owned(), convert(json)?.to_string().into()))
+    };
+    Ok(decode(headers, "X-Registry-Config")?.as_object().into_iter().flatten().filter_map(entry).collect())
+}
+
+fn decode(headers: &HeaderMap, name: &str) -> Result<Json, Failure> {
+    let wrong = || Failure::invalid(format!("the {name} header is not Base64-encoded JSON"));
+    let Some(header) = headers.get(name).filter(|header| !header.is_empty()) else {
+        return Ok(Json::Null);
     };
     // Clients use both Base64 alphabets, with or without padding.
     let text = header.to_str().map_err(|_| wrong())?.replace('+', "-").replace('/', "_");
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|_| wrong())?;
-    let json: Json = serde_json::from_slice(&bytes).map_err(|_| wrong())?;
-    let text = |key: &str| json.get(key).and_then(Json::as_str).filter(|text| !text.is_empty());
-    Ok(match (text("identitytoken"), text("username")) {
+    serde_json::from_slice(&bytes).map_err(|_| wrong())
+}
+
+fn convert(json: &Json) -> Option<Json> {
+    // The Python SDK capitalizes the keys of credentials that come from a credential store.
+    let text = |key: &str| get_ignoring_case(json, key).as_str().filter(|text| !text.is_empty());
+    match (text("identitytoken"), text("username")) {
         (Some(token), _) => Some(json!({ "identitytoken": token })),
         (None, Some(name)) => {
             Some(json!({ "username": name, "password": text("password").unwrap_or_default() }))
         }
         (None, None) => None,
-    })
+    }
 }
 
 /// Stores credentials in the cluster for the registries of a service's images, replacing any earlier credentials.
@@ -49,6 +71,19 @@ pub(crate) async fn store(
 mod tests {
     use super::*;
     use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE};
+
+    #[test]
+    fn build_credentials_are_keyed_by_host() {
+        let ann = json!({ "Username": "ann", "Password": "x" });
+        let json = json!({ "https://index.docker.io/v1/": ann, "lan:5000": ann, "empty": {} });
+        let mut headers = HeaderMap::new();
+        headers
+            .insert("x-registry-config", BASE64_URL_SAFE.encode(json.to_string()).parse().expect("a value"));
+        assert_eq!(
+            Vec::from_iter(read_all(&headers).expect("it is valid").keys()),
+            ["docker.io", "lan:5000"]
+        );
+    }
 
     #[test]
     fn credentials_are_read_in_all_forms() {

@@ -1,8 +1,8 @@
 //! Routes requests to their handlers.
 
 use crate::{
-    Api, Call, Failure, Reply, archive, containers, contents, disk, events, exec, images, logs, metrics,
-    networks, nodes, services, swarm, system, tasks, volumes,
+    Api, Call, Failure, Reply, archive, build, containers, contents, disk, events, exec, images, logs,
+    metrics, networks, nodes, services, swarm, system, tasks, volumes,
 };
 use http::{Method, StatusCode};
 use rswarm_proto::v1::task_action_request::What;
@@ -83,8 +83,11 @@ pub(crate) async fn dispatch(api: &Api, call: &mut Call) -> Result<Reply, Failur
         ("POST", ["images", "prune"]) => images::prune(api, call).await,
         ("POST", ["images", name @ .., "push"]) => images::push(api, call, &name.join("/")).await,
         ("POST", ["images", name @ .., "tag"]) => images::tag(api, call, &name.join("/")).await,
-        ("POST", ["build"]) => images::build(),
-        ("POST", ["build", "prune"]) => Ok(images::prune_builds()),
+        ("POST", ["build"]) => build::classic::build(api, call).await,
+        ("POST", ["build", "prune"]) => build::cache::prune(api, call).await,
+        ("POST", ["grpc"]) => build::buildkit::open_control(api, call).await,
+        ("POST", ["session"]) => build::buildkit::open_session(api, call).await,
+        ("POST", ["commit"]) => containers::commit(api, call).await,
         ("GET", ["nodes"]) => nodes::list(api, call).await,
         ("GET", ["nodes", name]) => nodes::inspect(api, name).await,
         ("DELETE", ["nodes", name]) => nodes::remove(api, call, name).await,
@@ -97,7 +100,7 @@ pub(crate) async fn dispatch(api: &Api, call: &mut Call) -> Result<Reply, Failur
         ("POST", ["swarm", "update"]) => swarm::update(api, call).await,
         ("POST", ["swarm", "unlock"]) => swarm::unlock(),
         ("DELETE", ["containers", name]) => containers::remove(api, name).await,
-        ("POST" | "DELETE", ["containers", ..] | ["commit"]) => containers::reject_standalone(),
+        ("POST" | "DELETE", ["containers", ..]) => containers::reject_standalone(),
         _ => Err(unknown_route_error(call)),
     }
 }

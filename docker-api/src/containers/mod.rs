@@ -1,6 +1,7 @@
 //! This node's containers. The local daemon serves these requests itself, so they work on workers and without a
 //! quorum.
 
+mod commit;
 mod inspect;
 mod list;
 mod logs;
@@ -10,6 +11,7 @@ mod top;
 mod view;
 mod wait;
 
+pub(crate) use commit::commit;
 pub(crate) use inspect::inspect;
 pub(crate) use list::{list, list_all};
 pub(crate) use logs::logs;

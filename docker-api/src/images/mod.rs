@@ -13,9 +13,6 @@ pub(crate) use view::{Image, for_version, layers_bytes};
 
 const FILTERS: [&str; 6] = ["before", "dangling", "label", "reference", "since", "until"];
 
-/// The error message for requests to build or import images.
-const NO_BUILDS_MESSAGE: &str = "rswarm does not build images: build them elsewhere, then push them or load them with `rswarm image load`";
-
 /// Fetches the details of the named images. Fails if any image is missing.
 async fn fetch_details(client: &mut Client, names: Vec<String>) -> Result<Vec<Image>, Failure> {
     let named = names.join(", ");
@@ -87,7 +84,7 @@ pub(crate) async fn tag(api: &Api, call: &Call, name: &str) -> Result<Reply, Fai
 }
 
 /// A repository with a tag or a digest.
-fn join_reference(repository: &str, tag: &str) -> String {
+pub(crate) fn join_reference(repository: &str, tag: &str) -> String {
     match tag {
         "" => repository.to_owned(),
         digest if digest.contains(':') => format!("{repository}@{digest}"),
@@ -128,15 +125,6 @@ pub(crate) async fn prune(api: &Api, call: &Call) -> Result<Reply, Failure> {
         "ImagesDeleted": removal_json(pruned.untagged, pruned.deleted),
         "SpaceReclaimed": pruned.reclaimed_bytes,
     })))
-}
-
-pub(crate) fn build() -> Result<Reply, Failure> {
-    Err(Failure::unsupported(NO_BUILDS_MESSAGE))
-}
-
-/// Removes nothing, because there is no build cache. `docker system prune` calls this last.
-pub(crate) fn prune_builds() -> Reply {
-    Reply::json(&json!({ "CachesDeleted": [], "SpaceReclaimed": 0 }))
 }
 
 /// Resolves an image name to its digest and platforms, which the Docker CLI requests when it creates a service. An

@@ -1,7 +1,7 @@
 //! Pulls, pushes, loads and saves images.
 
+use super::join_reference;
 use super::view::repository_and_tag;
-use super::{NO_BUILDS_MESSAGE, join_reference};
 use crate::{Api, Call, Failure, Reply, pb, registry_auth};
 use bytes::Bytes;
 use serde_json::{Value as Json, json};
@@ -18,7 +18,9 @@ type FinalLines = fn(&pb::ImageProgress) -> Vec<Json>;
 
 pub(crate) async fn pull(api: &Api, call: &Call) -> Result<Reply, Failure> {
     if !call.query("fromSrc").is_empty() {
-        return Err(Failure::unsupported(NO_BUILDS_MESSAGE));
+        return Err(Failure::unsupported(
+            "rswarm does not import file systems: build an image with `FROM scratch` and `ADD ARCHIVE /`",
+        ));
     }
     let (repository, tag) = (call.query("fromImage"), call.query("tag"));
     let reference = join_reference(repository, tag);

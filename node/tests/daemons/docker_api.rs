@@ -14,19 +14,23 @@ use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The socket for Docker's clients.
-fn socket(node: &Node<'_>) -> PathBuf {
+pub(crate) fn socket(node: &Node<'_>) -> PathBuf {
     node.socket().with_file_name("docker.sock")
 }
 
 /// The status and the body of a response.
 fn call(node: &Node<'_>, method: &str, path: &str, body: &Json) -> (u16, Vec<u8>) {
+    let body = if body.is_null() { String::new() } else { body.to_string() };
+    call_with_bytes(node, method, path, body.as_bytes())
+}
+
+pub(crate) fn call_with_bytes(node: &Node<'_>, method: &str, path: &str, body: &[u8]) -> (u16, Vec<u8>) {
     node.until("Docker's clients can connect", |node| socket(node).exists());
     let mut stream = UnixStream::connect(socket(node)).expect("the server listens");
     stream.set_read_timeout(Some(TIMEOUT)).expect("a nonzero timeout");
-    let body = if body.is_null() { String::new() } else { body.to_string() };
     // In HTTP/1.0, the server closes the connection after the response.
-    let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(request.as_bytes()).expect("the write succeeds");
+    let request = format!("{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n", body.len());
+    stream.write_all(&[request.as_bytes(), body].concat()).expect("the write succeeds");
     let mut response = Vec::new();
     stream.read_to_end(&mut response).expect("the daemon responds");
     let end = response.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("response headers") + 4;
@@ -37,7 +41,7 @@ fn call(node: &Node<'_>, method: &str, path: &str, body: &Json) -> (u16, Vec<u8>
 
 /// The JSON of a response to a request that must succeed.
 #[track_caller]
-fn call_ok(node: &Node<'_>, method: &str, path: &str, body: &Json) -> Json {
+pub(crate) fn call_ok(node: &Node<'_>, method: &str, path: &str, body: &Json) -> Json {
     let (status, text) = call(node, method, path, body);
     let text = String::from_utf8_lossy(&text);
     assert!((200..300).contains(&status), "{method} {path}: {status} {text}");
@@ -45,12 +49,19 @@ fn call_ok(node: &Node<'_>, method: &str, path: &str, body: &Json) -> Json {
 }
 
 #[track_caller]
-fn get(node: &Node<'_>, path: &str) -> Json {
+pub(crate) fn get(node: &Node<'_>, path: &str) -> Json {
     call_ok(node, "GET", path, &Json::Null)
 }
 
 #[track_caller]
-fn assert_rejected(node: &Node<'_>, method: &str, path: &str, body: &Json, expected: u16, detail: &str) {
+pub(crate) fn assert_rejected(
+    node: &Node<'_>,
+    method: &str,
+    path: &str,
+    body: &Json,
+    expected: u16,
+    detail: &str,
+) {
     let (status, text) = call(node, method, path, body);
     let text = String::from_utf8_lossy(&text);
     assert_eq!(status, expected, "{method} {path}: {text}");

@@ -102,4 +102,7 @@ fn a_read_only_mount_of_the_real_socket_is_a_viewer_that_sees_no_passwords() {
     }
     let created = call(node, "POST", "/networks/create", &json!({ "Name": "front" }));
     assert_eq!(created.map(|(status, _)| status), Some(403));
+    for path in ["/build", "/build/prune", "/grpc", "/session", "/commit?container=watcher.1"] {
+        assert_eq!(call(node, "POST", path, &Json::Null).map(|(status, _)| status), Some(403), "{path}");
+    }
 }

@@ -1,12 +1,14 @@
 //! Real daemons in network sandboxes. All modules share one test binary, because each takes seconds to build.
 
 mod acme;
+mod builds;
 mod cluster_volumes;
 mod contents;
 mod dependencies;
 mod devices;
 mod disk_pressure;
 mod docker_api;
+mod docker_builds;
 mod docker_clients;
 mod docker_sockets;
 mod doctor;

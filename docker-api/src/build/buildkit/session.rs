@@ -1,0 +1,163 @@
+//! Sessions: connections on which the client is the gRPC server.
+
+use super::grpc::{self, Reader, Writer, decode};
+use super::messages::{Credentials, Data, Text};
+use crate::Failure;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{BoxStream, try_unfold};
+use hyper::body::Incoming;
+use hyper::client::conn::http2;
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioExecutor;
+use prost::Message as _;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+/// How long a build waits for a session, which the client opens concurrently.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the client may take to send a message that we are waiting for.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The open sessions of one socket, by ID.
+#[derive(Clone, Default)]
+pub(crate) struct Sessions(watch::Sender<BTreeMap<String, Session>>);
+
+impl Sessions {
+    /// Offers a session to builds until its connection closes.
+    pub(super) async fn serve(
+        self,
+        connection: Upgraded,
+        id: String,
+        shared_key: String,
+    ) -> hyper::Result<()> {
+        // With a large connection window, one stalled transfer does not block the others.
+        let (sender, connection) = http2::Builder::new(TokioExecutor::new())
+            .initial_connection_window_size(rswarm_proto::windows::CONNECTION_BYTES)
+            .handshake(connection)
+            .await?;
+        let session = Session { sender, shared_key };
+        if !self
+            .0
+            .send_if_modified(|open| !open.contains_key(&id) && open.insert(id.clone(), session).is_none())
+        {
+            return Ok(());
+        }
+        let served = connection.await;
+        self.0.send_modify(|open| _ = open.remove(&id));
+        served
+    }
+
+    pub(super) async fn wait_for(&self, id: &str) -> Result<Session, Failure> {
+        let mut sessions = self.0.subscribe();
+        let open = timeout(CONNECT_TIMEOUT, sessions.wait_for(|open| open.contains_key(id))).await;
+        let session = open.ok().and_then(|open| open.ok()?.get(id).cloned());
+        session.ok_or_else(|| {
+            Failure::invalid("the client did not open its session; a proxy must allow POST /session")
+        })
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Session {
+    sender: http2::SendRequest<grpc::Body>,
+    /// Identifies the client and its context directory across builds; may be empty.
+    pub(super) shared_key: String,
+}
+
+impl Session {
+    pub(crate) async fn secret(&self, id: String) -> Result<Option<Bytes>, Status> {
+        let response = self.look_up("moby.buildkit.secrets.v1.Secrets/GetSecret", id).await?;
+        response.map(|response| Ok(decode::<Data>(response)?.data)).transpose()
+    }
+
+    /// The client's credentials for a registry, in the daemon's JSON.
+    pub(crate) async fn credentials(&self, registry: &str) -> Result<Option<Bytes>, Status> {
+        let host = if registry == "docker.io" { "registry-1.docker.io" } else { registry };
+        let response = self.look_up("moby.filesync.v1.Auth/Credentials", host.to_owned()).await?;
+        let Credentials { username, secret } = decode(response.unwrap_or_default())?;
+        let json = match (username.as_str(), secret.as_str()) {
+            (_, "") => return Ok(None),
+            ("", token) => json!({ "identitytoken": token }),
+            (username, password) => json!({ "username": username, "password": password }),
+        };
+        Ok(Some(json.to_string().into()))
+    }
+
+    /// Streams an archive from the client's standard input.
+    pub(super) fn pull_upload(&self, id: &str) -> Result<BoxStream<'static, Result<Bytes, Failure>>, Status> {
+        let call = self.call("moby.upload.v1.Upload/Pull", &[("urlpath", format!("/{id}"))])?;
+        Ok(Box::pin(try_unfold(call, |(requests, mut responses)| async {
+            let Some(message) = responses.next().await? else { return Ok(None) };
+            Ok(Some((decode::<Data>(message)?.data, (requests, responses))))
+        })))
+    }
+
+    /// Makes a unary call. Returns `None` if the client lacks the key, or the whole service.
+    pub(super) async fn look_up(&self, method: &str, key: String) -> Result<Option<Bytes>, Status> {
+        let (requests, mut responses) = self.call(method, &[])?;
+        requests.send(Text { value: key }.encode_to_vec()).await;
+        drop(requests);
+        match responses.next().await {
+            Err(status) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => Ok(None),
+            // Read the trailers too, so that the stream is not reset.
+            Ok(message) => responses.next().await.map(|_| message),
+            failed => failed,
+        }
+    }
+
+    pub(super) fn call(
+        &self,
+        method: &str,
+        metadata: &[(&str, String)],
+    ) -> Result<(Writer, Responses), Status> {
+        let mut request = http::Request::post(format!("http://localhost/{method}"))
+            .header("content-type", grpc::CONTENT_TYPE)
+            .header("te", "trailers");
+        for (name, value) in metadata {
+            request = request.header(*name, value);
+        }
+        let (writer, body) = Writer::new();
+        let request = request
+            .body(body)
+            .map_err(|error| Status::invalid_argument(format!("cannot call {method}: {error}")))?;
+        Ok((
+            writer,
+            Responses { headers: Some(Box::pin(self.sender.clone().send_request(request))), reader: None },
+        ))
+    }
+}
+
+/// The responses of a call. The client sends the headers only with its first message, which may depend on ours.
+pub(super) struct Responses {
+    headers: Option<BoxFuture<'static, hyper::Result<http::Response<Incoming>>>>,
+    reader: Option<Reader>,
+}
+
+impl Responses {
+    /// The next message, which must exist.
+    pub(super) async fn receive(&mut self) -> Result<Bytes, Status> {
+        self.next().await?.ok_or_else(|| Status::aborted("the client ended a transfer early"))
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        let next = async {
+            if let Some(headers) = self.headers.take() {
+                let response = headers.await.map_err(grpc::disconnected)?;
+                grpc::check_status(response.headers())?;
+                self.reader = Some(Reader::new(response.into_body()));
+            }
+            match &mut self.reader {
+                Some(reader) => reader.next().await,
+                None => Ok(None),
+            }
+        };
+        timeout(IDLE_TIMEOUT, next)
+            .await
+            .map_err(|_| Status::aborted("the client sent nothing for 5 minutes"))?
+    }
+}
