@@ -12,7 +12,7 @@ pub mod disk;
 pub mod executor;
 pub mod host_path;
 pub mod image;
-mod layer_tree;
+pub mod layer_tree;
 pub mod memory;
 pub mod name_service;
 pub mod rfc3339;

@@ -141,7 +141,7 @@ impl Store {
 }
 
 /// The layer as a tar that does not depend on the time or the machine.
-fn build_layer_tar() -> Vec<u8> {
+pub(super) fn build_layer_tar() -> Vec<u8> {
     let header = |kind, mode, size: usize| {
         let mut header = tar::Header::new_ustar();
         header.set_entry_type(kind);

@@ -295,7 +295,7 @@ impl Store {
     }
 
     /// The suffix of a layer's media type, detected from its magic bytes.
-    fn media_type_suffix(&self, blob: &Digest) -> Result<&'static str> {
+    pub(super) fn media_type_suffix(&self, blob: &Digest) -> Result<&'static str> {
         let mut magic = Vec::new();
         self.open_blob(blob)?.take(4).read_to_end(&mut magic).io_context(|| format!("read blob {blob}"))?;
         Ok(match Compression::detect(&magic) {

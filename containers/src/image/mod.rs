@@ -3,6 +3,7 @@
 //! A [`Store`] is a directory. Each file in it is first checked against its digest and then renamed into
 //! place, so that a crash leaves no partial files. See [`Store`] for the layout.
 
+mod assemble;
 mod backoff;
 mod builtin;
 mod collect;
@@ -17,6 +18,7 @@ mod incoming;
 mod index;
 mod load;
 mod lookup;
+mod pack;
 mod peers;
 mod pull;
 mod push;
@@ -29,6 +31,7 @@ mod scratch;
 mod store;
 mod unpack;
 
+pub use assemble::{ImageWriter, PackedLayer};
 pub use builtin::{BUILTIN_IMAGE, is_builtin};
 pub use collect::{PruneResult, SweepResult};
 pub use config::{Healthcheck, ImageConfig};
@@ -38,6 +41,7 @@ pub use evict::EvictableImage;
 pub use incoming::{BlobProgress, IncomingBlob};
 pub use load::LoadedImage;
 pub use lookup::{NotFound, ResolvedImage, UnresponsiveHosts};
+pub use pack::{PackOptions, Xattrs, is_image_xattr, read_xattrs};
 pub use peers::{BlobPeers, ChunkStream, DownloadPermit, NodeAddress};
 pub use platform::{NotAPlatform, Platform};
 pub use pull::PullProgress;
@@ -47,6 +51,7 @@ pub use registries::RegistrySettings;
 pub use retained::ServiceImage;
 use rswarm_system::{platform, tarball};
 pub use save::{ImageDetails, LayerDetails};
+pub use scratch::discard_path;
 pub use store::{Image, SizeLimits, Store, StoredImage};
 pub use unpack::describe_error;
 

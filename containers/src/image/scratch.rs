@@ -151,7 +151,8 @@ impl Drop for TempPath {
     }
 }
 
-pub(super) fn discard_path(path: &Path) -> io::Result<()> {
+/// Removes a file or a tree of any depth, if it exists.
+pub fn discard_path(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => remove_tree(path),
         Ok(_) => fs::remove_file(path),

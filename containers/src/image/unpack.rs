@@ -22,8 +22,8 @@ use super::digest::LimitedHashReader;
 use super::tarball::{Entry, Kind, Reader};
 use super::{Digest, SizeLimits};
 
-const WHITEOUT_PREFIX: &[u8] = b".wh.";
-const OPAQUE_WHITEOUT: &[u8] = b".wh..wh..opq";
+pub const WHITEOUT_PREFIX: &[u8] = b".wh.";
+pub const OPAQUE_WHITEOUT: &[u8] = b".wh..wh..opq";
 /// The maximum number of directories whose modification time is restored. This is cosmetic, and costs memory.
 const DIRECTORY_MTIMES_MAX: usize = 100_000;
 /// The buffer size for copying a file, in bytes.
@@ -31,7 +31,7 @@ const COPY_BUFFER_BYTES: u64 = 1 << 17;
 /// The devices null, zero, full, random, urandom and tty.
 const COMMON_DEVICES: [(u32, u32); 6] = [(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0)];
 /// The deepest path that is unpacked.
-const DEPTH_MAX: usize = 512;
+pub const DEPTH_MAX: usize = 512;
 
 /// The xattr namespace that overlayfs uses on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,11 +62,21 @@ pub fn unpack_layer(
     xattr_namespace: XattrNamespace,
     limits: &SizeLimits,
 ) -> io::Result<Digest> {
+    unpack_tar(decompress(blob)?, root, xattr_namespace, limits)
+}
+
+/// Like [`unpack_layer`], for an archive that is not compressed.
+pub fn unpack_tar(
+    tar: Box<dyn Read + '_>,
+    root: &Path,
+    xattr_namespace: XattrNamespace,
+    limits: &SizeLimits,
+) -> io::Result<Digest> {
     let mut unpacker = Unpacker::new(root, xattr_namespace, limits)?;
     // Headers and padding may take more space than the data, but within a limit.
     let max_bytes =
         limits.layer_bytes.saturating_add(limits.layer_entries.saturating_mul(2048)).saturating_add(1 << 20);
-    let mut reader = Reader::new(LimitedHashReader::new(decompress(blob)?, max_bytes));
+    let mut reader = Reader::new(LimitedHashReader::new(tar, max_bytes));
     while let Some(entry) = reader.next()? {
         unpacker.unpack_entry(&entry, &mut reader).map_err(|error| {
             io::Error::new(error.kind(), format!("entry `{}`: {}", entry.name(), describe_error(&error)))

@@ -1,0 +1,217 @@
+//! Packs an overlayfs layer into a tar archive: the inverse of `unpack`. The same files give the same bytes on every
+//! node. Files are opened relative to their directory and never through a symlink, since a container may be changing
+//! them.
+
+use std::collections::{BTreeSet, HashMap};
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata};
+use std::io::{self, Read, Write};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{FileType, Mode, OFlags, getxattr, listxattr, major, minor, openat, readlinkat};
+use rustix::io::Errno;
+use tar::{EntryType, Header};
+
+use super::unpack::{DEPTH_MAX, OPAQUE_WHITEOUT, WHITEOUT_PREFIX, XattrNamespace};
+
+/// Extended attributes as names and values, sorted.
+pub type Xattrs = Vec<(String, Vec<u8>)>;
+
+/// How a directory becomes a layer.
+#[derive(Clone, Debug, Default)]
+pub struct PackOptions {
+    /// Compress with gzip instead of zstd.
+    pub gzip: bool,
+    /// Later modification times are set to this one, in seconds since the epoch.
+    pub modified_max: Option<i64>,
+    /// Relative paths to leave out.
+    pub omitted: BTreeSet<PathBuf>,
+}
+
+/// Whether images store this extended attribute.
+pub fn is_image_xattr(name: &str) -> bool {
+    name == "security.capability"
+        || name.starts_with("system.posix_acl_")
+        || name.starts_with("user.") && !name.starts_with("user.overlay.")
+}
+
+/// Reads all extended attributes of a file, following symlinks.
+pub fn read_xattrs(path: &Path) -> io::Result<Xattrs> {
+    let mut names = match listxattr(path, &mut [0_u8; 0][..]) {
+        Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(Xattrs::new()),
+        length => vec![0_u8; length?],
+    };
+    let length = listxattr(path, &mut names[..])?;
+    let names = names[..length].split(|byte| *byte == 0).filter_map(|name| str::from_utf8(name).ok());
+    let mut xattrs = Xattrs::new();
+    for name in names.filter(|name| !name.is_empty()) {
+        let mut value = vec![0_u8; getxattr(path, name, &mut [0_u8; 0][..])?];
+        getxattr(path, name, &mut value[..])?;
+        xattrs.push((name.to_owned(), value));
+    }
+    xattrs.sort();
+    Ok(xattrs)
+}
+
+pub(super) fn pack_layer(
+    root: &Path,
+    namespace: XattrNamespace,
+    options: &PackOptions,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    let mut packer = Packer { tar: tar::Builder::new(out), namespace, options, hard_links: HashMap::new() };
+    packer.add_children(&File::open(root)?, Path::new(""), 0)?;
+    packer.tar.finish()
+}
+
+struct Packer<'a> {
+    tar: tar::Builder<&'a mut dyn Write>,
+    namespace: XattrNamespace,
+    options: &'a PackOptions,
+    /// The first path of each inode that has several.
+    hard_links: HashMap<u64, PathBuf>,
+}
+
+impl Packer<'_> {
+    fn add_children(&mut self, directory: &File, path: &Path, depth: usize) -> io::Result<()> {
+        let names = fs::read_dir(descriptor_path(directory))?.map(|entry| Ok(entry?.file_name()));
+        for name in names.collect::<io::Result<BTreeSet<_>>>()? {
+            let path = path.join(&name);
+            let locate =
+                |error: io::Error| io::Error::new(error.kind(), format!("/{}: {error}", path.display()));
+            if self.options.omitted.contains(&path) {
+                continue;
+            }
+            if name.as_bytes().starts_with(WHITEOUT_PREFIX) {
+                return Err(locate(io::Error::other("names that start with `.wh.` are reserved in images")));
+            }
+            if depth >= DEPTH_MAX {
+                return Err(locate(io::Error::other(format!("deeper than {DEPTH_MAX} directories"))));
+            }
+            let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            let opened: OwnedFd = match openat(directory, &name, flags, Mode::empty()) {
+                Err(Errno::NOENT) => continue,
+                opened => opened?,
+            };
+            let file = File::from(opened);
+            let metadata = file.metadata()?;
+            self.add(&file, &metadata, &path).map_err(locate)?;
+            if metadata.is_dir() {
+                self.add_children(&file, &path, depth + 1)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, file: &File, metadata: &Metadata, path: &Path) -> io::Result<()> {
+        let mut header = empty_header();
+        header.set_mode(metadata.mode() & 0o7777);
+        header.set_uid(metadata.uid().into());
+        header.set_gid(metadata.gid().into());
+        let modified = metadata.mtime().min(self.options.modified_max.unwrap_or(i64::MAX));
+        header.set_mtime(u64::try_from(modified).unwrap_or(0));
+        let kind = match FileType::from_raw_mode(metadata.mode()) {
+            FileType::RegularFile => return self.add_file(header, file, metadata, path),
+            FileType::Directory => return self.add_directory(header, file, path),
+            FileType::Symlink => {
+                let target = readlinkat(file, c"", Vec::new())?;
+                return self.add_link(header, EntryType::Symlink, path, target.as_bytes());
+            }
+            FileType::CharacterDevice if metadata.rdev() == 0 => {
+                let name = [WHITEOUT_PREFIX, path.file_name().unwrap_or_default().as_bytes()].concat();
+                let path = path.with_file_name(OsStr::from_bytes(&name));
+                return self.tar.append_data(&mut empty_header(), path, io::empty());
+            }
+            FileType::CharacterDevice => EntryType::Char,
+            FileType::BlockDevice => EntryType::Block,
+            FileType::Fifo => EntryType::Fifo,
+            FileType::Socket | FileType::Unknown => return Ok(()),
+        };
+        header.set_entry_type(kind);
+        header.set_device_major(major(metadata.rdev()))?;
+        header.set_device_minor(minor(metadata.rdev()))?;
+        self.tar.append_data(&mut header, path, io::empty())
+    }
+
+    fn add_file(
+        &mut self,
+        mut header: Header,
+        file: &File,
+        metadata: &Metadata,
+        path: &Path,
+    ) -> io::Result<()> {
+        // Hard links repeat the attributes, because Docker sets the owner again for each, which clears capabilities.
+        self.add_xattrs(file)?;
+        if metadata.nlink() > 1 {
+            let first = self.hard_links.entry(metadata.ino()).or_insert_with(|| path.into()).clone();
+            if first != path {
+                return self.add_link(header, EntryType::Link, path, &first.into_os_string().into_vec());
+            }
+        }
+        header.set_size(metadata.len());
+        // The size is in the header, even if the file changes.
+        let data = File::open(descriptor_path(file))?.chain(io::repeat(0)).take(metadata.len());
+        let buffer_bytes = metadata.len().min(1 << 17) as usize;
+        self.tar.append_data(&mut header, path, io::BufReader::with_capacity(buffer_bytes, data))
+    }
+
+    fn add_directory(&mut self, mut header: Header, directory: &File, path: &Path) -> io::Result<()> {
+        let xattrs = self.add_xattrs(directory)?;
+        header.set_entry_type(EntryType::Directory);
+        self.tar.append_data(&mut header, path.join(""), io::empty())?;
+        if xattrs.iter().any(|(name, value)| name == self.namespace.opaque_xattr_name() && value == b"y") {
+            let marker = path.join(OsStr::from_bytes(OPAQUE_WHITEOUT));
+            self.tar.append_data(&mut empty_header(), marker, io::empty())?;
+        }
+        Ok(())
+    }
+
+    fn add_link(
+        &mut self,
+        mut header: Header,
+        kind: EntryType,
+        path: &Path,
+        target: &[u8],
+    ) -> io::Result<()> {
+        header.set_entry_type(kind);
+        // `append_link` would normalize a short target.
+        match header.set_link_name_literal(target) {
+            Ok(()) => self.tar.append_data(&mut header, path, io::empty()),
+            Err(_) => self.tar.append_link(&mut header, path, OsStr::from_bytes(target)),
+        }
+    }
+
+    /// Writes the attributes that belong in an image, and returns all.
+    fn add_xattrs(&mut self, file: &File) -> io::Result<Xattrs> {
+        let xattrs = read_xattrs(&descriptor_path(file))?;
+        let refers_to_lower =
+            |name: &str| matches!(name, "trusted.overlay.metacopy" | "trusted.overlay.redirect");
+        if xattrs.iter().any(|(name, _)| refers_to_lower(name)) {
+            return Err(io::Error::other(
+                "its data is in a lower layer, because this kernel enables overlayfs's metacopy or redirect_dir",
+            ));
+        }
+        let stored = xattrs.iter().filter(|(name, _)| is_image_xattr(name));
+        let records: Vec<_> =
+            stored.map(|(name, value)| (format!("SCHILY.xattr.{name}"), &value[..])).collect();
+        self.tar.append_pax_extensions(records.iter().map(|(key, value)| (key.as_str(), *value)))?;
+        Ok(xattrs)
+    }
+}
+
+fn empty_header() -> Header {
+    let mut header = Header::new_gnu();
+    header.set_entry_type(EntryType::Regular);
+    header.set_mode(0);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(0);
+    header
+}
+
+fn descriptor_path(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
