@@ -1,1 +1,171 @@
-//! Builds.
+//! Builds images from Dockerfiles on one node, with its executor and image store. `docs/design/builds.md` explains the
+//! cache.
+//!
+//! A build is mostly file I/O, so it runs on threads of its own, one for each stage. They wait for the client and for
+//! containers through the build's `Session`, which also cancels them.
+
+mod build;
+mod cache;
+mod commit;
+mod context;
+mod copy;
+mod download;
+mod export;
+mod files;
+mod images;
+mod node;
+mod progress;
+mod run;
+mod session;
+mod settings;
+mod stage;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use rswarm_containers::executor::Executor;
+use rswarm_containers::image::Store;
+use rswarm_proto::v1 as pb;
+use tokio::sync::{Semaphore, mpsc};
+
+use cache::Cache;
+pub use node::{Node, StepNetwork};
+
+/// The prefix of the builder's container IDs and image leases. No task ID has it.
+const ID_PREFIX: &str = "build-";
+/// The number of concurrent builds; others wait.
+const BUILDS_MAX: usize = 32;
+/// Steps often wait for the network, so even a node with fewer CPUs runs this many at once.
+const CONCURRENT_STEPS_MIN: usize = 4;
+
+/// The settings of a builder.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The cache's directory, on the same file system as the executor's containers.
+    pub directory: PathBuf,
+    /// The cache's size budget; by default a tenth of the disk, and at most 20 GiB.
+    pub cache_bytes_max: Option<u64>,
+    /// The default memory limit of a step.
+    pub memory_bytes: u64,
+}
+
+/// The builder of this node. Clones share their state.
+#[derive(Clone)]
+pub struct Builder {
+    executor: Executor,
+    images: Store,
+    cache: Arc<Cache>,
+    memory_bytes: u64,
+    build_slots: Arc<Semaphore>,
+    step_slots: Arc<Semaphore>,
+}
+
+/// Whether a container or an image lease belongs to the builder.
+pub fn is_step(container_id: &str) -> bool {
+    container_id.starts_with(ID_PREFIX)
+}
+
+impl Builder {
+    /// Opens the cache, and removes what the builds of an earlier daemon left behind.
+    pub fn open(config: Config, executor: Executor, images: Store) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            for container in executor.list().iter().filter(|container| is_step(&container.id)) {
+                if let Err(error) = executor.remove(&container.id).await {
+                    tracing::warn!("cannot remove a step of an interrupted build: {error}");
+                }
+            }
+            let open = move || {
+                images
+                    .leases()?
+                    .keys()
+                    .filter(|holder| is_step(holder))
+                    .try_for_each(|holder| images.release(holder))?;
+                let cache = Cache::open(&config.directory, config.cache_bytes_max).with_context(|| {
+                    format!("cannot open the build cache in {}", config.directory.display())
+                })?;
+                Ok(Self {
+                    executor,
+                    images,
+                    cache,
+                    memory_bytes: config.memory_bytes,
+                    build_slots: Arc::new(Semaphore::new(BUILDS_MAX)),
+                    step_slots: Arc::new(Semaphore::new(cpu_count().max(CONCURRENT_STEPS_MIN))),
+                })
+            };
+            tokio::task::spawn_blocking(open).await?
+        })
+    }
+
+    /// Starts a build, as described in `builds.proto`.
+    pub fn build(
+        &self,
+        node: Arc<dyn Node>,
+        input: BoxStream<'static, pb::BuildInput>,
+    ) -> mpsc::Receiver<pb::BuildOutput> {
+        let (output, receiver) = mpsc::channel(64);
+        let builder = self.clone();
+        tokio::spawn(async move {
+            let Some((session, start)) = session::Session::accept(input, output).await else { return };
+            let slot = builder.build_slots.clone().acquire_owned().await;
+            // Not on the blocking pool, which the runtime waits for when the daemon stops.
+            let thread = std::thread::Builder::new().name("build".into());
+            let started = thread.spawn(move || {
+                let _slot = slot;
+                build::serve(&builder, &*node, &session, &start);
+            });
+            if let Err(error) = started {
+                tracing::error!("cannot start a build: {error}");
+            }
+        });
+        receiver
+    }
+
+    /// Lists the cache. Blocks.
+    pub fn list_cache(&self) -> pb::BuildCacheRecords {
+        self.cache.list()
+    }
+
+    /// Removes records that no build is using, and returns them. Blocks.
+    pub fn prune_cache(&self, request: &pb::PruneBuildCacheRequest) -> pb::BuildCacheRecords {
+        self.cache.prune(request)
+    }
+
+    /// Saves a container's files as an image. The caller pauses the container.
+    pub fn commit(
+        &self,
+        container_id: &str,
+        options: pb::CommitOptions,
+    ) -> BoxFuture<'static, Result<pb::BuildResult>> {
+        let (builder, id) = (self.clone(), container_id.to_owned());
+        Box::pin(async move {
+            tokio::task::spawn_blocking(move || commit::commit(&builder, &id, &options)).await?
+        })
+    }
+}
+
+fn cpu_count() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+fn random_id() -> String {
+    let mut bytes = [0; 12];
+    rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
+        .expect("supported kernels have getrandom");
+    hex(&bytes)
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect()
+}
+
+/// Locks a mutex, even if a panic has failed another build.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

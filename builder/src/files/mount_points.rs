@@ -1,0 +1,47 @@
+//! Finds what a container's writable layer contains only because something was mounted there.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use rswarm_containers::executor::ContainerLayers;
+
+use super::{DiskTree, Kind, Tree, resolve};
+
+/// The mount points that the shim created in `upper`, and their parents if nothing else changed in those.
+pub fn find(upper: &Path, layers: &ContainerLayers, tmp: &Path) -> Result<BTreeSet<PathBuf>> {
+    let (upper, mut found) = (DiskTree::open(upper)?, BTreeSet::new());
+    if upper.names(Path::new(""))?.is_empty() {
+        return Ok(found);
+    }
+    let (lower, mut targets) = (DiskTree::mount(&layers.lower, tmp)?, BTreeSet::new());
+    let get = |path: &Path| lower.get(path);
+    for target in layers.mount_targets.iter().map(Path::new) {
+        targets.extend(resolve(&get, target).ok());
+        // The shim replaces a symlink such as /etc/resolv.conf instead of following it.
+        if let (Some(parent), Some(name)) = (target.parent(), target.file_name()) {
+            targets.extend(resolve(&get, parent).ok().map(|parent| parent.join(name)));
+        }
+    }
+    let candidates: BTreeSet<&Path> = targets.iter().flat_map(|target| target.ancestors()).collect();
+    for path in candidates.into_iter().rev().filter(|path| path.file_name().is_some()) {
+        let (Some(entry), below) = (upper.get(path)?, lower.get(path)?) else { continue };
+        let is_mount_point = match entry.kind {
+            Kind::File { size: 0, .. } => {
+                targets.contains(path) && below.is_none_or(|below| matches!(below.kind, Kind::Symlink(_)))
+            }
+            Kind::Directory => {
+                let is_unchanged = below.map_or(entry.owner.0 == 0, |below| {
+                    below.is_directory()
+                        && (below.mode, below.owner, below.xattrs) == (entry.mode, entry.owner, entry.xattrs)
+                });
+                is_unchanged && upper.names(path)?.iter().all(|name| found.contains(&path.join(name)))
+            }
+            _ => false,
+        };
+        if is_mount_point {
+            found.insert(path.to_owned());
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,117 @@
+//! `RUN --mount=type=cache`: directories that outlive a build.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, chown};
+
+use anyhow::Result;
+use rswarm_containers::executor::ContainerRequest;
+use rswarm_dockerfile::{Mount, Permissions, Run, Sharing, Source};
+use rswarm_system::tree_usage::measure_tree;
+use rswarm_system::wall_clock::now_ms;
+
+use super::mounts::{MOUNTED_NAME, bind, copy_source, source_key};
+use crate::cache::{Key, Lease};
+use crate::stage::StepRun;
+
+pub struct CacheMount<'a> {
+    record: Lease<'a>,
+    _guard: Box<dyn Any>,
+}
+
+/// One cache, which a step may mount several times.
+struct Wanted<'s> {
+    id: &'s str,
+    from: &'s Source,
+    source: &'s str,
+    sharing: Sharing,
+    permissions: Permissions,
+    /// Each target, and whether it is read-only.
+    targets: Vec<(&'s str, bool)>,
+}
+
+/// Locks a step's caches and mounts them. All steps lock in the order of the keys, so they cannot deadlock.
+pub fn acquire<'a>(
+    step: &StepRun<'_, 'a>,
+    run: &Run,
+    request: &mut ContainerRequest,
+) -> Result<Vec<CacheMount<'a>>> {
+    let mut caches = BTreeMap::new();
+    for mount in &run.mounts {
+        let Mount::Cache { target, id, from, source, sharing, readonly, permissions } = mount else {
+            continue;
+        };
+        let key = Key::of(&("cache mount", id, permissions, source_key(step.build, from, source)?));
+        let wanted =
+            Wanted { id, from, source, sharing: *sharing, permissions: *permissions, targets: Vec::new() };
+        caches.entry(key).or_insert(wanted).targets.push((target, *readonly));
+    }
+    let mut mounts = Vec::new();
+    for (key, wanted) in caches {
+        let (key, guard) = lock(step, key, &wanted)?;
+        let record = find_or_create(step, key, &wanted)?;
+        record.update(|record| (record.is_mount, record.is_synced, record.ran_ms) = (true, false, now_ms()));
+        let source = record.directory().join(MOUNTED_NAME);
+        request
+            .mounts
+            .extend(wanted.targets.iter().map(|(target, readonly)| bind(source.clone(), target, *readonly)));
+        mounts.push(CacheMount { record, _guard: guard });
+    }
+    if !mounts.is_empty() {
+        step.build.cache.save();
+    }
+    Ok(mounts)
+}
+
+/// Returns the key of the instance that was locked, and the lock's guard.
+fn lock(step: &StepRun, mut key: Key, wanted: &Wanted) -> Result<(Key, Box<dyn Any>)> {
+    let session = step.build.session;
+    let report = || step.progress.report_waiting(&format!("waiting for the cache mount {}", wanted.id));
+    loop {
+        let lock = step.build.cache.lock_for(&key);
+        if wanted.sharing == Sharing::Shared {
+            if lock.try_read().is_err() {
+                report();
+            }
+            return Ok((key, Box::new(session.wait(lock.read_owned())?)));
+        }
+        match lock.clone().try_write_owned() {
+            Ok(guard) => return Ok((key, Box::new(guard))),
+            Err(_) if wanted.sharing == Sharing::Private => key = Key::of(&("next instance", key)),
+            Err(_) => {
+                report();
+                return Ok((key, Box::new(session.wait(lock.write_owned())?)));
+            }
+        }
+    }
+}
+
+fn find_or_create<'a>(step: &StepRun<'_, 'a>, key: Key, wanted: &Wanted) -> Result<Lease<'a>> {
+    let build = step.build;
+    let _creating = build.session.wait(build.cache.lock_for(&Key::of(&("create", &key))).write_owned())?;
+    if let Some(record) = build.cache.find(&key) {
+        return Ok(record);
+    }
+    let directory = if *wanted.from == Source::Scratch {
+        let directory = build.cache.temp_directory()?;
+        let (path, Permissions { uid, gid, mode }) = (directory.0.join(MOUNTED_NAME), wanted.permissions);
+        fs::create_dir(&path)?;
+        chown(&path, Some(uid), Some(gid))?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(mode))?;
+        directory
+    } else {
+        copy_source(build, wanted.from, wanted.source)?
+    };
+    let record = build.cache.insert(&directory, &format!("cache mount {:.200}", wanted.id), &key)?;
+    record.add_keys(&[key]);
+    Ok(record)
+}
+
+impl Drop for CacheMount<'_> {
+    fn drop(&mut self) {
+        if let Ok(usage) = measure_tree(&self.record.directory()) {
+            self.record.update(|record| (record.bytes, record.used_ms) = (usage.bytes, now_ms()));
+        }
+    }
+}
