@@ -127,7 +127,17 @@ pub fn exec_program(program: &ProcessLaunch<'_>) -> Result<()> {
     }
     let command = PreparedCommand::new(&process.args, &env)?;
     process.apparmor_profile.as_deref().map_or(Ok(()), confine_on_exec)?;
-    switch_user(&user, program.user_namespace, capability_mask(&process.capabilities.bounding)?)?;
+    let capabilities = capability_mask(&process.capabilities.bounding)?;
+    // SAFETY: a call on this process only.
+    check(
+        unsafe { libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) },
+        "close_range",
+    )?;
+    // Without `no_new_privs`, loading a filter takes CAP_SYS_ADMIN, so it precedes the change of user, as in runc.
+    let load_filters = |is_due: bool| {
+        program.seccomp_filters.iter().filter(|_| is_due).try_for_each(|filter| load_filter(filter))
+    };
+    switch_user(&user, program.user_namespace, capabilities, || load_filters(!process.no_new_privileges))?;
     // SAFETY: calls on this process only; the signal set is initialized before it is used.
     unsafe {
         if process.no_new_privileges {
@@ -142,12 +152,8 @@ pub fn exec_program(program: &ProcessLaunch<'_>) -> Result<()> {
         let mut none: libc::sigset_t = mem::zeroed();
         libc::sigemptyset(&raw mut none);
         libc::sigprocmask(libc::SIG_SETMASK, &raw const none, ptr::null_mut());
-        let closed = libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, libc::CLOSE_RANGE_CLOEXEC);
-        check(closed, "close_range")?;
     }
-    for filter in program.seccomp_filters {
-        load_filter(filter)?;
-    }
+    load_filters(process.no_new_privileges)?;
     if program.init {
         init::fork_and_supervise()?;
     } else if program.has_reaper {
@@ -276,7 +282,13 @@ fn enter_workdir(path: &str) -> Result<()> {
     }
 }
 
-fn switch_user(user: &User, users: Option<&UserNamespace>, capabilities: u64) -> Result<()> {
+/// Changes the user and drops capabilities. `while_privileged` runs just before they are lost.
+fn switch_user(
+    user: &User,
+    users: Option<&UserNamespace>,
+    capabilities: u64,
+    while_privileged: impl FnOnce() -> Result<()>,
+) -> Result<()> {
     const CAPABILITY_VERSION_3: u32 = 0x2008_0522;
     // In an unprivileged user namespace, `setgroups` is denied, and there are no groups to drop.
     let may_have_groups = !sys::in_user_namespace();
@@ -296,6 +308,7 @@ fn switch_user(user: &User, users: Option<&UserNamespace>, capabilities: u64) ->
         }
         check(libc::prctl(libc::PR_SET_KEEPCAPS, 1), "PR_SET_KEEPCAPS")?;
         check(libc::setresgid(user.gid, user.gid, user.gid), "setresgid")?;
+        while_privileged()?;
         check(libc::setresuid(user.uid, user.uid, user.uid), "setresuid")?;
         check(libc::prctl(libc::PR_SET_KEEPCAPS, 0), "PR_SET_KEEPCAPS")?;
         let retained = if user.uid == 0 { capabilities } else { 0 };

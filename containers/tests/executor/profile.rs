@@ -279,6 +279,10 @@ fn privileges_are_given_only_when_asked_for(bench: &mut Bench) {
     for line in ["CapBnd: 0000000000000400", "CapEff: 0000000000000400", "NoNewPrivs: 0", "Seccomp: 0"] {
         assert!(output.lines().any(|found| found == line), "{line:?} is missing from\n{output}");
     }
+    let mut request = bench.request(&["profile"]);
+    request.options.new_privileges = true;
+    let output = bench.succeeds(request);
+    assert!(output.contains("NoNewPrivs: 0") && output.contains("Seccomp: 2"), "{output}");
 }
 
 fn options_of_a_container_hold_inside(bench: &mut Bench) {
