@@ -9,6 +9,7 @@ mod group;
 
 mod address_pools;
 mod backup;
+mod build;
 mod ca;
 mod completion;
 mod compose;
@@ -119,6 +120,10 @@ pub enum Command {
     Http(http::HttpCommand),
     #[command(subcommand)]
     Image(image::ImageCommand),
+    Build(build::command::Build),
+    #[command(subcommand)]
+    Builder(build::BuilderCommand),
+    Commit(task::commit::Commit),
     Run(run::Run),
     Ps(ps::Ps),
     Exec(task::exec::Exec),
@@ -206,6 +211,9 @@ impl Command {
             Self::Network(command) => Box::pin(command.run(cx)),
             Self::Http(command) => Box::pin(command.run(cx)),
             Self::Image(command) => Box::pin(command.run(cx)),
+            Self::Build(command) => Box::pin(command.run(cx)),
+            Self::Builder(command) => Box::pin(command.run(cx)),
+            Self::Commit(command) => Box::pin(command.run(cx)),
             Self::Run(command) => Box::pin(command.run(cx)),
             Self::Ps(command) => Box::pin(command.run(cx)),
             Self::Exec(command) => Box::pin(command.run(cx)),

@@ -53,23 +53,29 @@ async fn list_tags(cx: &Context, repository: &str) -> Result<Vec<String>> {
     }
 }
 
-async fn push(cx: &mut Context, name: &str, quiet: bool) -> Result<()> {
+/// Pushes an image and prints the result.
+pub async fn push(cx: &mut Context, name: &str, quiet: bool) -> Result<()> {
+    let pushed = upload(cx, name, quiet).await?;
+    let (_, tag) = repository_and_tag(&pushed.reference);
+    match quiet {
+        true => writeln!(cx.out, "{}", pushed.reference)?,
+        false => writeln!(cx.out, "{tag}: digest: {} size: {}", pushed.digest, pushed.total)?,
+    }
+    Ok(())
+}
+
+/// Pushes an image, with progress on standard error. Returns the last message, which has the digest.
+pub async fn upload(cx: &mut Context, name: &str, quiet: bool) -> Result<pb::ImageProgress> {
     let request = pb::PushImageRequest { reference: name.to_owned(), ..Default::default() };
     let mut stream = cx.client().await?.local.push_image(request).await.into_message()?;
     let (mut progress, mut layers) = (cx.new_progress(), Vec::new());
     while let Some(message) = stream.message().await.into_message()? {
-        if message.digest.is_empty() {
-            if !quiet {
-                show_layer(cx, &mut progress, &mut layers, message)?;
-            }
-            continue;
+        if !message.digest.is_empty() {
+            return Ok(message);
         }
-        let (_, tag) = repository_and_tag(&message.reference);
-        match quiet {
-            true => writeln!(cx.out, "{}", message.reference)?,
-            false => writeln!(cx.out, "{tag}: digest: {} size: {}", message.digest, message.total)?,
+        if !quiet {
+            show_layer(cx, &mut progress, &mut layers, message)?;
         }
-        return Ok(());
     }
     Err(Failure::general("the push ended without a result").into())
 }

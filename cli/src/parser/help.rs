@@ -6,7 +6,7 @@ use clap::Command;
 pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ("Cluster", &["init", "join", "join-token", "leave", "rejoin", "update", "ca", "backup", "restore"]),
     ("Monitoring", &["status", "doctor", "why", "inspect", "events", "version", "ui", "dashboard"]),
-    ("Objects", &["service", "node", "network", "image", "volume", "secret", "config", "http"]),
+    ("Objects", &["service", "node", "network", "volume", "secret", "config", "http"]),
     (
         "Containers",
         &[
@@ -30,8 +30,9 @@ pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
             "port-forward",
         ],
     ),
+    ("Images", &["build", "builder", "commit", "image", "login", "logout"]),
     ("Testing", &["lab", "drill", "sim", "bench"]),
-    ("Machine", &["login", "logout", "context", "daemon", "prepare-shutdown", "completion"]),
+    ("Machine", &["context", "daemon", "prepare-shutdown", "completion"]),
 ];
 
 /// Commands and usage examples. The empty command is `rswarm` itself.
@@ -42,12 +43,22 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
             "rswarm init",
             "rswarm join-token worker",
             "rswarm service create --name web --replicas 3 -p 8080:80 nginx",
-            "rswarm status",
         ],
     ),
     ("attach", &["rswarm attach web.1"]),
     ("backup", &["rswarm backup -o cluster.backup"]),
+    (
+        "build",
+        &[
+            "rswarm build -t web .",
+            "rswarm build --target test --shell .",
+            "rswarm build --secret id=npm,src=.npmrc -t registry.example.com/web:2 --push .",
+        ],
+    ),
+    ("builder du", &["rswarm builder du --filter type=exec.cachemount"]),
+    ("builder prune", &["rswarm builder prune", "rswarm builder prune -f --filter until=7d"]),
     ("ca", &["rswarm ca", "rswarm ca --rotate"]),
+    ("commit", &["rswarm commit web.1 web:debug"]),
     ("completion", &["source <(rswarm completion bash)"]),
     ("compose exec", &["rswarm compose exec web sh", "rswarm compose exec -T db psql -U postgres"]),
     ("compose logs", &["rswarm compose logs -f web"]),
@@ -137,7 +148,7 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
     ("stack rollback", &["rswarm stack rollback shop", "rswarm stack rollback --to 3 shop"]),
     ("stop", &["rswarm stop web.1", "rswarm stop -t 60 db.1"]),
     ("ui", &["rswarm ui", "rswarm ui --port 8080 --no-open"]),
-    ("up", &["rswarm up", "rswarm up -f compose.yaml -f production.yaml -p shop"]),
+    ("up", &["rswarm up", "rswarm up --build", "rswarm up -f compose.yaml -f production.yaml -p shop"]),
     ("update", &["rswarm update --task-history-limit 3"]),
     ("volume create", &["rswarm volume create db"]),
     ("why", &["rswarm why web.1", "rswarm why n2"]),

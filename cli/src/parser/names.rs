@@ -5,12 +5,17 @@ use std::ffi::OsString;
 
 /// Each alias, and the words that replace it. Docker's containers are this node's tasks.
 pub const ALIASES: &[(&str, &str)] = &[
+    ("builder build", "build"),
+    ("buildx build", "build"),
+    ("buildx du", "builder du"),
+    ("buildx prune", "builder prune"),
     ("compose config", "stack config"),
     ("compose down", "down"),
     ("compose ls", "stack ls"),
     ("compose restart", "restart --in-project"),
     ("compose up", "up"),
     ("container attach", "attach"),
+    ("container commit", "commit"),
     ("container cp", "cp"),
     ("container exec", "exec"),
     ("container inspect", "inspect"),
@@ -30,6 +35,7 @@ pub const ALIASES: &[(&str, &str)] = &[
     ("deploy", "stack deploy"),
     ("drain", "node update --availability drain"),
     ("history", "image history"),
+    ("image build", "build"),
     ("images", "image ls"),
     ("info", "status"),
     ("load", "image load"),

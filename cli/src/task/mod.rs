@@ -1,7 +1,8 @@
-//! The commands for running tasks: `attach`, `cp`, `exec`, `top`, `stats`, `pause`, `unpause`, `stop`,
+//! The commands for running tasks: `attach`, `commit`, `cp`, `exec`, `top`, `stats`, `pause`, `unpause`, `stop`,
 //! `kill`, `port-forward`.
 
 pub mod attach;
+pub mod commit;
 pub mod cp;
 pub mod exec;
 mod input;

@@ -1,0 +1,214 @@
+//! Shows the progress of builds: redrawn on a terminal, or as a plain log. When the plain log is not shown, it goes to
+//! a temporary file that is kept after a failure.
+//!
+//! Write errors are ignored, so that a closed pipe cannot change the outcome of a build.
+
+mod failure;
+mod live;
+#[cfg(test)]
+mod tests;
+mod text;
+
+pub use failure::SourceFile;
+
+use super::Progress;
+use crate::output::units;
+use crate::pb;
+use live::Screen;
+use pb::build_step::State;
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, BufWriter, IsTerminal as _, Write};
+use std::time::Instant;
+use tempfile::NamedTempFile;
+use text::{LineBuffer, sanitize};
+
+/// The lines of output that a running step shows on a terminal.
+const TAIL_LINES: usize = 6;
+
+pub struct Display<W = BufWriter<io::Stderr>> {
+    out: W,
+    mode: Progress,
+    screen: Option<Screen>,
+    log_file: Option<BufWriter<NamedTempFile>>,
+    has_output: bool,
+    running: BTreeMap<usize, Step>,
+    step_count: usize,
+}
+
+struct Step {
+    /// The latest state, with sanitized text.
+    status: pb::BuildStep,
+    started: Instant,
+    partial_line: LineBuffer,
+    tail: VecDeque<String>,
+}
+
+impl Display {
+    pub fn on_stderr(mode: Progress) -> Self {
+        let is_terminal =
+            io::stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
+        let mode = match mode {
+            Progress::Auto if is_terminal => Progress::Tty,
+            Progress::Auto => Progress::Plain,
+            mode => mode,
+        };
+        Self::new(BufWriter::new(io::stderr()), mode)
+    }
+}
+
+impl<W: Write> Display<W> {
+    fn new(out: W, mode: Progress) -> Self {
+        let create = || tempfile::Builder::new().prefix("rswarm-build-").suffix(".log").tempfile().ok();
+        Self {
+            out,
+            mode,
+            screen: (mode == Progress::Tty).then(Screen::new),
+            log_file: (mode != Progress::Plain).then(create).flatten().map(BufWriter::new),
+            has_output: false,
+            running: BTreeMap::new(),
+            step_count: 0,
+        }
+    }
+
+    /// Allocates the number of a new step.
+    pub fn next_number(&mut self) -> usize {
+        self.step_count += 1;
+        self.step_count
+    }
+
+    pub fn update(&mut self, number: usize, label: &str, mut status: pb::BuildStep) {
+        (status.name, status.reason) = (with_label(label, &status.name), sanitize(&status.reason));
+        let mut step = self.running.remove(&number).unwrap_or_else(|| {
+            self.record(&format!("#{number} {}", status.name));
+            let (status, partial_line, tail) = Default::default();
+            Step { status, started: Instant::now(), partial_line, tail }
+        });
+        if !status.reason.is_empty() && status.reason != step.status.reason {
+            self.record(&format!("#{number} ({})", status.reason));
+        }
+        step.status = status;
+        match step.status.state() {
+            State::Running => _ = self.running.insert(number, step),
+            _ => self.complete(number, &step),
+        }
+    }
+
+    /// Adds output of a running step.
+    pub fn log(&mut self, number: usize, data: &[u8]) {
+        let Some(mut step) = self.running.remove(&number) else { return };
+        self.has_output = true;
+        for line in step.partial_line.push(data) {
+            self.record(&format!("#{number} {line}"));
+            if step.tail.len() == TAIL_LINES {
+                step.tail.pop_front();
+            }
+            step.tail.push_back(line);
+        }
+        self.running.insert(number, step);
+    }
+
+    pub fn warn(&mut self, label: &str, message: &str) {
+        self.print(&format!("Warning: {}", with_label(label, message)));
+    }
+
+    /// Prints a line unless the display is quiet.
+    pub fn note(&mut self, line: &str) {
+        if self.mode != Progress::Quiet {
+            self.print(line);
+        }
+    }
+
+    /// Prints text at once, above the running steps.
+    pub fn print(&mut self, text: &str) {
+        let erase = self.screen.as_mut().map(Screen::erase).unwrap_or_default();
+        let lines: String = text.lines().map(|line| sanitize(line) + "\n").collect();
+        self.write(&(erase + &lines));
+    }
+
+    pub fn draw(&mut self) {
+        let screen = self.screen.as_mut().filter(|_| self.step_count > 0);
+        let frame = screen.map(|screen| screen.frame(&self.running, self.step_count, live::terminal_size()));
+        self.write(&frame.unwrap_or_default());
+    }
+
+    /// Shows the remaining steps as canceled, and stops drawing.
+    pub fn finish(&mut self, outcome: &str) {
+        for (number, mut step) in std::mem::take(&mut self.running) {
+            step.status.set_state(State::Canceled);
+            step.status.elapsed_us = step.started.elapsed().as_micros() as u64;
+            self.complete(number, &step);
+        }
+        let screen = self.screen.take().filter(|_| self.step_count > 0);
+        self.write(&screen.map(|screen| screen.last_frame(self.step_count, outcome)).unwrap_or_default());
+    }
+
+    /// Keeps the log file and prints its path, if any step had output.
+    pub fn keep_log(&mut self) {
+        let file = self.log_file.take().filter(|_| self.has_output);
+        if let Some((_, path)) = file.and_then(|file| file.into_inner().ok()?.keep().ok()) {
+            self.print(&format!("Full build log: {}", path.display()));
+        }
+    }
+
+    fn complete(&mut self, number: usize, step: &Step) {
+        if let Some(line) = step.partial_line.peek() {
+            self.record(&format!("#{number} {line}"));
+        }
+        if let Some(bytes) = step.transferred() {
+            self.record(&format!("#{number} transferred {bytes}"));
+        }
+        self.record(&match step.status.state() {
+            State::Cached | State::Canceled => format!("#{number} {}", step.outcome()),
+            _ => format!("#{number} {} {:.1}s", step.outcome(), step.seconds()),
+        });
+        if let Some(screen) = &mut self.screen {
+            screen.complete(step);
+        }
+    }
+
+    /// Appends a line to the plain log.
+    fn record(&mut self, line: &str) {
+        if self.mode == Progress::Plain {
+            let _ = writeln!(self.out, "{line}");
+        }
+        // After a write error the file is incomplete, and probably fills the disk.
+        self.log_file.take_if(|file| writeln!(file, "{line}").is_err());
+    }
+
+    fn write(&mut self, text: &str) {
+        let _ = self.out.write_all(text.as_bytes()).and_then(|()| self.out.flush());
+    }
+}
+
+impl Step {
+    fn outcome(&self) -> &'static str {
+        match self.status.state() {
+            State::Failed => "ERROR",
+            state => state.as_str_name(),
+        }
+    }
+
+    fn seconds(&self) -> f64 {
+        match self.status.state() {
+            State::Running => self.started.elapsed().as_secs_f64(),
+            _ => self.status.elapsed_us as f64 / 1e6,
+        }
+    }
+
+    fn transferred(&self) -> Option<String> {
+        match (self.status.done_bytes, self.status.total_bytes) {
+            (0, 0) => None,
+            (done, total) if done < total => Some(format!("{} / {}", units::size(done), units::size(total))),
+            (done, _) => Some(units::size(done)),
+        }
+    }
+}
+
+/// Adds a service's name as Compose does: `[web 2/5] RUN make`.
+fn with_label(label: &str, text: &str) -> String {
+    sanitize(&match text.strip_prefix('[') {
+        _ if label.is_empty() => text.to_owned(),
+        Some(rest) => format!("[{label} {rest}"),
+        None => format!("[{label}] {text}"),
+    })
+}

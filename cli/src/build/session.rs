@@ -1,0 +1,85 @@
+//! The stream of one build. Dropping it cancels the build.
+
+use super::inputs::Inputs;
+use super::progress::{Display, SourceFile};
+use super::replies::Responder;
+use super::shell::Shell;
+use crate::{Client, Failure, failure_from_status, pb};
+use anyhow::{Result, bail};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use pb::build_output::Kind as Output;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::error::Error as _;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status};
+
+const BUFFERED_MESSAGES: usize = 4;
+
+pub async fn run(
+    client: &Client,
+    label: &str,
+    inputs: Inputs,
+    display: &RefCell<Display>,
+) -> Result<pb::BuildResult> {
+    let (sender, receiver) = mpsc::channel(BUFFERED_MESSAGES);
+    sender.send(pb::BuildInput { kind: Some(pb::build_input::Kind::Start(inputs.start.clone())) }).await?;
+    let response = client.builds().build(ReceiverStream::new(receiver)).await;
+    let mut output = response.map_err(|status| explain_status(&status))?.into_inner();
+    let source = SourceFile { name: &inputs.dockerfile_name, text: &inputs.start.dockerfile };
+    let responder = Responder::new(&inputs, sender.clone());
+    let mut replies = FuturesUnordered::new();
+    // The display numbers the steps of all builds together.
+    let (mut numbers, mut shell) = (BTreeMap::new(), None);
+    loop {
+        let message = tokio::select! {
+            message = output.message() => message.map_err(|status| explain_status(&status))?,
+            Some(()) = replies.next() => continue,
+        };
+        let Some(kind) = message.ok_or_else(connection_lost)?.kind else { continue };
+        let mut display = display.borrow_mut();
+        match kind {
+            Output::Request(request) => replies.push(responder.reply(request)),
+            // The shell owns the terminal.
+            Output::Step(_) | Output::Log(_) | Output::Warning(_) if shell.is_some() => {}
+            Output::Step(step) => {
+                let number = *numbers.entry(step.id).or_insert_with(|| display.next_number());
+                display.update(number, label, step);
+            }
+            Output::Log(log) => display.log(numbers.get(&log.step).copied().unwrap_or(0), &log.data),
+            Output::Warning(warning) => display.warn(label, &source.locate(&warning)),
+            Output::ShellStarted(failure) => {
+                let Some(options) = &inputs.start.shell else {
+                    bail!("the daemon started a shell without --shell")
+                };
+                display.finish("FAILED");
+                let failure = source.explain(&failure);
+                display
+                    .print(&format!("{failure}\nOpening a shell in the failed step; `exit` ends the build."));
+                shell = Some(Shell::start(sender.clone(), options.terminal.is_some())?);
+            }
+            Output::ShellOutput(bytes) => shell.iter().for_each(|shell: &Shell| shell.write(&bytes)),
+            Output::Result(result) => return Ok(result),
+            Output::Failure(failure) => bail!(Failure::general(source.explain(&failure))),
+        }
+    }
+}
+
+/// The failure for an error from the `Builds` service.
+pub fn explain_status(status: &Status) -> Failure {
+    match status.code() {
+        Code::Unimplemented if status.message().is_empty() => {
+            Failure::general("the daemon is too old to build images")
+                .with_help("upgrade rswarm on the node and restart its daemon; see `rswarm version`")
+        }
+        // Only transport errors have a source.
+        _ if status.source().is_some() => connection_lost(),
+        _ => failure_from_status(status),
+    }
+}
+
+fn connection_lost() -> Failure {
+    Failure::general("lost the connection to the daemon")
+        .with_help("check the daemon log and `rswarm status`, then run the command again")
+}
