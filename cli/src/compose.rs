@@ -2,6 +2,7 @@
 
 use crate::service::logs::LogOptions;
 use crate::service::ps::{self, PsOptions};
+use crate::stack::build::command::ComposeBuild;
 use crate::stack::short_names;
 use crate::stack::source::FileOptions;
 use crate::task::exec::{ExecOptions, StreamOptions};
@@ -24,6 +25,13 @@ pub struct Compose {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
+    Build(ComposeBuild),
+    #[command(flatten)]
+    Tasks(TasksCommand),
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum TasksCommand {
     /// List the tasks of the project
     Ps {
         /// Services [default: all]
@@ -72,10 +80,14 @@ enum Command {
 
 impl Compose {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
+        let command = match self.command {
+            Command::Build(build) => return build.run(cx, &self.project, &self.source).await,
+            Command::Tasks(command) => command,
+        };
         let project = self.project.name(cx, &self.source)?;
         let mut client = cx.client().await?;
-        match self.command {
-            Command::Ps { services, all, names, options } => {
+        match command {
+            TasksCommand::Ps { services, all, names, options } => {
                 options.check()?;
                 let services = short_names::services(&mut client, &project, &services).await?;
                 let mut listed =
@@ -94,10 +106,10 @@ impl Compose {
                     names.into_iter().map(|name| format!("{}\n", name.strip_prefix(&prefix).unwrap_or(name)));
                 cx.print(&lines.collect::<String>())
             }
-            Command::Logs { services, options } => {
+            TasksCommand::Logs { services, options } => {
                 options.print_all(cx, &short_names::services(&mut client, &project, &services).await?).await
             }
-            Command::Exec { no_tty, index, options, service, command, .. } => {
+            TasksCommand::Exec { no_tty, index, options, service, command, .. } => {
                 let service = short_names::services(&mut client, &project, &[service]).await?.concat();
                 let task = match index {
                     Some(slot) => format!("{service}.{slot}"),

@@ -1,6 +1,7 @@
 //! `rswarm up`, as `docker compose up`
 
 use crate::Context;
+use crate::stack::build::BuildPolicy;
 use crate::stack::deploy::{DeployOptions, deploy};
 use crate::stack::project::validate_name;
 use crate::stack::request::DeployMode;
@@ -19,6 +20,9 @@ pub struct Up {
     services: Vec<String>,
     #[command(flatten)]
     project: ProjectOptions,
+    /// Build nothing; services without `image` use their last build
+    #[arg(long, conflicts_with = "build")]
+    no_build: bool,
     /// Do not deploy or wait for the services' dependencies
     #[arg(long)]
     no_deps: bool,
@@ -59,12 +63,7 @@ impl Up {
             let timeout = self.wait_timeout.filter(|seconds| *seconds > 0);
             self.options.wait.force_wait(timeout.map(|seconds| Duration::from_secs(seconds.into())));
         }
-        let mut source = ProjectSource::open(&self.project.files, &self.options.source)?;
-        source.enable_services(&self.services);
-        let name = match &self.project.name {
-            Some(name) => validate_name(name)?.to_owned(),
-            None => source.name(cx)?,
-        };
+        let (source, name) = self.project.open(cx, &self.options.source, &self.services)?;
         let project =
             ComposeProject { anonymous_generation: self.renew_anon_volumes.into(), ..Default::default() };
         let mode = DeployMode {
@@ -74,7 +73,8 @@ impl Up {
             ignores_dependencies: self.no_deps,
             force_recreate: self.force_recreate,
         };
-        deploy(cx, source, &name, mode, &self.options).await
+        let policy = if self.no_build { BuildPolicy::Never } else { BuildPolicy::Required };
+        deploy(cx, source, &name, mode, policy, &self.options).await
     }
 }
 
@@ -82,6 +82,22 @@ impl ProjectOptions {
     /// Whether the command line names a project.
     pub fn is_named(&self) -> bool {
         self.name.is_some() || !self.files.is_empty()
+    }
+
+    /// The project's files and name. The `services` are enabled regardless of their profiles.
+    pub fn open(
+        &self,
+        cx: &mut Context,
+        options: &FileOptions,
+        services: &[String],
+    ) -> Result<(ProjectSource, String)> {
+        let mut source = ProjectSource::open(&self.files, options)?;
+        source.enable_services(services);
+        let name = match &self.name {
+            Some(name) => validate_name(name)?.to_owned(),
+            None => source.name(cx)?,
+        };
+        Ok((source, name))
     }
 
     /// The name of the project. Files are read only if it is not given.

@@ -1,5 +1,6 @@
 //! Whole files that declare a set of objects. Each format has a function from [`Files`] to [`Declared`].
 
+use crate::build::Build;
 use crate::draft::{ContentDraft, ServiceDraft};
 use crate::note::FieldPath;
 use rswarm_control::admission::NetworkSpec;
@@ -73,6 +74,7 @@ pub struct MountedPath {
 
 /// The result of reading files, which can reference further files.
 #[derive(Clone, Debug, PartialEq)]
+#[allow(clippy::large_enum_variant, reason = "it is returned once and never stored")]
 pub enum ReadResult {
     /// The objects.
     Done(Declared),
@@ -90,6 +92,8 @@ pub struct Declared {
     pub services: BTreeMap<String, ServiceDraft>,
     /// The names of the services that are defined but currently disabled.
     pub disabled: BTreeSet<String>,
+    /// The `build` sections by service name, including those of disabled and rejected services.
+    pub builds: BTreeMap<String, Build>,
     /// The networks, by name.
     pub networks: BTreeMap<String, NetworkSpec>,
     /// The secrets and configs.

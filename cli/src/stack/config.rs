@@ -78,7 +78,7 @@ impl Config {
 }
 
 /// Checks that an empty cluster would accept the objects, from `up` or from `stack deploy`.
-fn validate(name: &str, mut declared: Declared) -> Result<()> {
+pub(super) fn validate(name: &str, mut declared: Declared) -> Result<()> {
     let (mut cluster, mut contents) = (EmptyCluster::new()?, Vec::new());
     for (kind, name) in &declared.external {
         if let Some(kind) =

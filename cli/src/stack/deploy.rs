@@ -1,10 +1,13 @@
 //! `rswarm stack deploy -c compose.yaml shop`
 
+use super::build::{BuildPolicy, ProjectBuilds};
+use super::config::validate;
 use super::deployed::DeployedState;
 use super::project::no_such_service;
-use super::request::{DeployMode, ResolveImage, request};
+use super::request::{DeployMode, ResolveImage, check_external, request};
 use super::source::{FileOptions, ProjectSource};
 use super::upload::{ConflictAction, Uploader};
+use crate::build::Progress;
 use crate::service::dry_run::DryRun;
 use crate::service::registry_flags::share_logins;
 use crate::service::results::finish;
@@ -38,9 +41,12 @@ pub struct Deploy {
 pub struct DeployOptions {
     #[command(flatten)]
     pub(crate) source: FileOptions,
-    /// When to resolve image names to digests
-    #[arg(long, value_enum, value_name = "WHEN", default_value = "always")]
-    resolve_image: ResolveImage,
+    /// Build the images of all services that have a `build` section first
+    #[arg(long)]
+    build: bool,
+    /// When to resolve image names to digests [default: always, except for images that a deployment built]
+    #[arg(long, value_enum, value_name = "WHEN")]
+    resolve_image: Option<ResolveImage>,
     /// Store this node's credentials for the images' registries in the cluster, so that every node can pull
     #[arg(long)]
     with_registry_auth: bool,
@@ -63,27 +69,23 @@ impl Deploy {
             Some(name) => name,
             None => source.name(cx)?,
         };
-        deploy(cx, source, &name, DeployMode { prune: self.prune, ..DeployMode::default() }, &self.options)
-            .await
+        let mode = DeployMode { prune: self.prune, ..DeployMode::default() };
+        deploy(cx, source, &name, mode, BuildPolicy::NeedsFlag, &self.options).await
     }
 }
 
-/// Applies the files as the stack `name`, and waits for its services.
+/// Applies the files as the stack `name`, and waits for its services. `--build` overrides `policy`.
 pub async fn deploy(
     cx: &mut Context,
     mut source: ProjectSource,
     name: &str,
     mode: DeployMode,
+    policy: BuildPolicy,
     options: &DeployOptions,
 ) -> Result<()> {
     let what = || format!("cannot deploy `{name}`");
-    let (first, mut deployed) = (source.read(name)?, DeployedState::default());
-    if first.is_valid() && (!first.paths.is_empty() || has_volumes(&first)) {
-        deployed = DeployedState::find(&mut cx.client().await?, name, &first, mode.prune)
-            .await
-            .with_context(what)?;
-        source.set_existing(deployed.existing_objects.clone());
-    }
+    let first = source.read(name)?;
+    let mut deployed = find_deployed(cx, &mut source, name, &first, &mode).await.with_context(what)?;
     let mut declared = source.load_declared(cx, name)?;
     if let Some(unknown) = mode.selected_services.iter().find(|name| !declared.services.contains_key(*name)) {
         return Err(no_such_service(name, unknown, declared.services.keys().chain(&declared.disabled)).into());
@@ -91,14 +93,33 @@ pub async fn deploy(
     if declared.services.is_empty() {
         cx.print_warnings(&["the files declare no services in the active profiles".to_owned()])?;
     }
+    let selected = select(declared.clone(), &mode);
+    let mut builds =
+        ProjectBuilds::new(cx, &source, &selected, if options.build { BuildPolicy::All } else { policy })?;
     let mut client = cx.client().await?;
+    let resolves_images = matches!(options.resolve_image, Some(ResolveImage::Always));
+    let notes = builds.reuse(&mut client, name, resolves_images).await.with_context(what)?;
+    options.wait.print_notes(cx, &notes)?;
+    if !builds.is_empty() && options.dry.is_enabled() {
+        cx.print_warnings(&builds.preview(&mut client, name, options.dry.writes_plan_file()).await?)?;
+    } else if !builds.is_empty() {
+        validate(name, declared).with_context(what)?;
+        check_external(&mut client, &selected.external).await.with_context(what)?;
+        let progress = if options.wait.is_quiet() { Progress::Quiet } else { Progress::Auto };
+        builds.build(&mut client, &source, progress).await?;
+        // Containers may have written to their volumes during a long build.
+        deployed = find_deployed(cx, &mut source, name, &first, &mode).await.with_context(what)?;
+        declared = source.read(name)?;
+        if !declared.is_valid() {
+            source.print_diagnostics(cx, &declared.diagnostics)?;
+        }
+    }
+    builds.pin(&mut declared);
     let mut uploader =
         Uploader { cx, client: &mut client, deployed, on_conflict: options.on_conflict, bytes: 0 };
     uploader.upload_all(source.base_directory(), &mut declared).await.with_context(what)?;
     // Volumes for relative paths depend on all services, so unselected services are dropped only now.
-    if !mode.selected_services.is_empty() {
-        declared.select(&mode.selected_services, !mode.ignores_dependencies);
-    }
+    let mut declared = select(declared, &mode);
     if options.with_registry_auth && !options.dry.is_enabled() {
         share_logins(cx, &mut client, declared.services.values().map(|service| &service.spec)).await?;
     }
@@ -113,19 +134,27 @@ pub async fn deploy(
             is_remote || Path::new(path).exists()
         }))?;
     }
+    let resolve_image = options.resolve_image.unwrap_or(ResolveImage::Always);
     let declared_set =
-        request(&mut client, name, source.format_file_names(), declared, mode, options.resolve_image).await;
+        request(&mut client, name, source.format_file_names(), declared, mode, resolve_image).await;
     let declared_set =
         pb::DeclaredSet { abandon_data: options.abandon_data, ..declared_set.with_context(what)? };
-    if options.dry.is_enabled() {
-        return options
-            .dry
-            .print_plan(cx, &mut client, What::ApplySet(declared_set))
-            .await
-            .with_context(what);
+    let submit = async {
+        if options.dry.is_enabled() {
+            return options
+                .dry
+                .print_plan(cx, &mut client, What::ApplySet(declared_set))
+                .await
+                .with_context(what);
+        }
+        let response = client.control.apply_set(declared_set).await.into_message().with_context(what)?;
+        finish(cx, &mut client, response, &options.wait).await
+    };
+    match submit.await {
+        Err(error) => return Err(builds.explain(&mut client, error).await),
+        Ok(()) if options.dry.is_enabled() => return Ok(()),
+        Ok(()) => {}
     }
-    let response = client.control.apply_set(declared_set).await.into_message().with_context(what)?;
-    finish(cx, &mut client, response, &options.wait).await?;
     if !is_compose {
         anonymous::warn_of_discarded(cx, &mut client, &names).await?;
     }
@@ -135,6 +164,31 @@ pub async fn deploy(
         writeln!(cx.err, "{}", builtin.next_step(name))?;
     }
     Ok(())
+}
+
+/// Fetches what earlier deployments left for relative mounts, and makes later reads of `source` use it. `declared` is
+/// the project as an empty cluster would get it.
+async fn find_deployed(
+    cx: &mut Context,
+    source: &mut ProjectSource,
+    name: &str,
+    declared: &Declared,
+    mode: &DeployMode,
+) -> Result<DeployedState> {
+    if !declared.is_valid() || declared.paths.is_empty() && !has_volumes(declared) {
+        return Ok(DeployedState::default());
+    }
+    let deployed = DeployedState::find(&mut cx.client().await?, name, declared, mode.prune).await?;
+    source.set_existing(deployed.existing_objects.clone());
+    Ok(deployed)
+}
+
+/// The part of a project that the command line selects.
+fn select(mut declared: Declared, mode: &DeployMode) -> Declared {
+    if !mode.selected_services.is_empty() {
+        declared.select(&mode.selected_services, !mode.ignores_dependencies);
+    }
+    declared
 }
 
 /// Whether a service mounts a volume, which may have replaced a relative path.

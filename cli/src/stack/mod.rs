@@ -2,6 +2,7 @@
 //!
 //! The files become one request, which the managers apply atomically. `rswarm_formats::compose` interprets them.
 
+pub mod build;
 pub mod builtin;
 pub mod config;
 pub mod deploy;

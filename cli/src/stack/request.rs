@@ -70,7 +70,7 @@ pub async fn request(
     mode: DeployMode,
     resolve_image: ResolveImage,
 ) -> Result<pb::DeclaredSet> {
-    check(client, &declared.external).await?;
+    check_external(client, &declared.external).await?;
     let mut contents = Vec::new();
     for ContentDraft { kind, name, labels, template, bytes } in std::mem::take(&mut declared.contents) {
         let payload = client.add_payload(bytes.0.to_vec().into()).await;
@@ -93,7 +93,10 @@ pub async fn request(
 }
 
 /// Checks that the external objects exist in the cluster.
-async fn check(client: &mut Client, external: &BTreeSet<(&'static str, String)>) -> Result<()> {
+pub(super) async fn check_external(
+    client: &mut Client,
+    external: &BTreeSet<(&'static str, String)>,
+) -> Result<()> {
     let kinds: BTreeSet<&str> = external.iter().map(|(kind, _)| *kind).collect();
     let mut known = BTreeSet::from([("network", HOST_NETWORK.to_owned())]);
     for kind in kinds {

@@ -90,7 +90,7 @@ impl ProjectSource {
             files.contents.insert(name.clone(), text);
             names.push(name);
         }
-        let options = compose::Options { files: names, profiles, ..Default::default() };
+        let options = compose::Options { files: names, profiles, can_build: true, ..Default::default() };
         Ok(Self { working_dir: cwd, directory, options, files, pending_notes: notes, builtin })
     }
 
@@ -212,6 +212,11 @@ impl ProjectSource {
     /// Makes later loads take these existing cluster objects into account.
     pub fn set_existing(&mut self, existing: ExistingObjects) {
         self.files.existing = existing;
+    }
+
+    /// The value of a variable in the environment or the env files.
+    pub fn variable(&self, name: &str) -> Option<&str> {
+        self.files.variables.get(name).map(String::as_str)
     }
 
     /// The base directory for relative paths in the Compose files.

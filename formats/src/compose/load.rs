@@ -18,6 +18,7 @@ mod yaml;
 
 pub(crate) use dotenv::add_variables;
 pub use dotenv::{parse_dotenv, parse_reporting_unset, parse_with_variables};
+pub(crate) use paths::{is_remote_context, normalize_path};
 pub use text::SyntaxError;
 pub use write::{write, write_unresolved};
 
@@ -101,7 +102,7 @@ impl<'a> Loader<'a> {
     fn load(mut self, options: &Options) -> LoadResult {
         let scope = FileScope { number: 0, folder: String::new(), variables: self.files.variables.clone() };
         let (mut root, mut disabled) =
-            (self.merge_files(&options.files, &scope, &mut Vec::new()), BTreeSet::new());
+            (self.merge_files(&options.files, &scope, &mut Vec::new()), BTreeMap::new());
         if let Some(root) = &mut root
             && self.needed_files.is_empty()
         {

@@ -21,6 +21,8 @@ pub struct Options {
     pub profiles: BTreeSet<String>,
     /// The keys of the services named on the command line, whose profiles are also activated.
     pub services: BTreeSet<String>,
+    /// Whether the caller handles `build` sections. Otherwise every service needs an `image`.
+    pub can_build: bool,
 }
 
 /// Merged files, with all variables, profiles and references to other files resolved.
@@ -30,8 +32,8 @@ pub struct Project {
     pub name: Option<String>,
     /// The root of the merged tree.
     pub root: Node,
-    /// The keys of the services that are left out because of their profiles.
-    pub disabled: BTreeSet<String>,
+    /// The services that are left out because of their profiles, by key.
+    pub disabled: BTreeMap<String, Node>,
     /// The variables that the files use, with their values.
     pub variables: BTreeMap<String, Option<String>>,
     /// The diagnostics for the files.

@@ -436,7 +436,7 @@ fn rejections_say_what_to_do() {
     assert!(with("build: .").is_valid(), "there is an image");
     let built = declared("services:\n  web:\n    build: .\n");
     let rejected = diagnostics(&built, Outcome::Rejected);
-    assert!(rejected.len() == 1 && rejected[0].contains("push it to a registry"), "{rejected:?}");
+    assert!(rejected.len() == 1 && rejected[0].contains("use `rswarm up`"), "{rejected:?}");
 }
 
 #[test]
@@ -733,6 +733,9 @@ fn no_shape_of_a_value_panics() {
             let project = match key.path.split('.').next() {
                 Some("services") if key.path.contains(".deploy.") => {
                     format!("services:\n  a:\n    image: b\n    deploy:\n      {name}: {shape}\n")
+                }
+                Some("services") if key.path.contains(".build.") => {
+                    format!("services:\n  a:\n    build:\n      {name}: {shape}\n")
                 }
                 Some("services") => format!("services:\n  a:\n    image: b\n    {name}: {shape}\n"),
                 Some(section) if key.path.contains('.') => format!("{section}:\n  a:\n    {name}: {shape}\n"),

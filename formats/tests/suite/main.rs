@@ -1,6 +1,7 @@
 //! Compose files, short forms, and the JSON of Docker's clients: each is read, written, and read again.
 
 mod compose;
+mod compose_build;
 mod compose_load;
 mod compose_paths;
 mod manual_keys;

@@ -1,6 +1,6 @@
 //! A container's command and runtime settings.
 
-use super::{Applied, Cursor, Draft, Key, parse_object, sanitize_for_display};
+use super::{Applied, Cursor, Draft, Key, handled_elsewhere, parse_object, sanitize_for_display};
 use crate::docker::health::parse_test;
 use crate::short;
 use rswarm_control::admission::log_options;
@@ -9,18 +9,18 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
-    (
-        "build",
-        Applied(build),
-        "ignored with a warning if `image` is set (build and push it first); otherwise an error",
-    ),
+    ("build", Applied(handled_elsewhere), "see [Builds](#builds)"),
     ("command", Applied(|from, into| into.container.args = command_args(from)), ""),
     ("dns", Applied(|from, into| into.container.options.dns.servers = from.parse_each(address)), ""),
     ("dns_opt", Applied(|from, into| into.container.options.dns.options = from.strings()), ""),
     ("dns_search", Applied(|from, into| into.container.options.dns.search = from.strings()), ""),
     ("domainname", Applied(|from, into| into.container.options.domainname = parse_string(from)), ""),
     ("entrypoint", Applied(parse_entrypoint), ""),
-    ("extra_hosts", Applied(parse_extra_hosts), "`host-gateway` is the node of the task"),
+    (
+        "extra_hosts",
+        Applied(|from, into| into.container.options.hosts = parse_extra_hosts(from)),
+        "`host-gateway` is the node of the task",
+    ),
     ("group_add", Applied(|from, into| into.container.options.groups = from.strings()), ""),
     (
         "healthcheck",
@@ -50,16 +50,6 @@ fn non_empty_string(from: &Cursor<'_>) -> Option<String> {
     Some(parse_string(from)).filter(|text| !text.is_empty())
 }
 
-fn build(from: &Cursor<'_>, into: &mut Draft) {
-    if into.has_image {
-        from.warn("ignored: nodes pull `image` and do not build it; build and push it first");
-    } else {
-        from.reject(
-            "building images is not supported; build the image, push it to a registry that all nodes can reach, and set `image`",
-        );
-    }
-}
-
 /// A command: a list of arguments, or a string that is split as in a shell.
 fn command_args(from: &Cursor<'_>) -> Vec<String> {
     match from.node.text() {
@@ -79,7 +69,7 @@ fn address(text: &str) -> Result<IpAddr, String> {
 }
 
 /// Lines of `/etc/hosts`: `NAME:ADDRESS` or `NAME=ADDRESS` in a list, or a mapping of names to addresses.
-fn parse_extra_hosts(from: &Cursor<'_>, into: &mut Draft) {
+pub(super) fn parse_extra_hosts(from: &Cursor<'_>) -> Vec<(String, IpAddr)> {
     let mut lines: Vec<(String, Cursor<'_>)> = Vec::new();
     if from.is_map() {
         for (name, value) in from.entries() {
@@ -91,12 +81,10 @@ fn parse_extra_hosts(from: &Cursor<'_>, into: &mut Draft) {
     } else {
         lines.extend(from.items().into_iter().filter_map(|item| Some((item.text()?.to_owned(), item))));
     }
-    for (line, at) in lines {
-        match short::parse_extra_host(&line) {
-            Ok(host) => into.container.options.hosts.push(host),
-            Err(why) => at.reject(why),
-        }
-    }
+    lines
+        .iter()
+        .filter_map(|(line, at)| short::parse_extra_host(line).map_err(|why| at.reject(why)).ok())
+        .collect()
 }
 
 fn stop_grace(from: &Cursor<'_>, into: &mut Draft) {

@@ -88,7 +88,33 @@ impl<'a> ParseContext<'a> {
 
     /// The names of the services that are disabled by their profiles.
     pub(super) fn disabled_services(&self) -> BTreeSet<String> {
-        self.project.disabled.iter().map(|key| self.service_name(key)).collect()
+        self.project.disabled.keys().map(|key| self.service_name(key)).collect()
+    }
+
+    /// The services of all profiles, by key.
+    pub(super) fn all_services(&'a self) -> Vec<(&'a str, Cursor<'a>)> {
+        let enabled = self.project.root.get("services").into_iter().flat_map(Node::entries);
+        let all = enabled.map(|(key, node)| (&key.name, node)).chain(&self.project.disabled);
+        all.map(|(key, node)| (key.as_str(), self.service_cursor(key, node))).collect()
+    }
+
+    /// A service of any profile.
+    pub(super) fn find_service(&'a self, key: &str) -> Option<Cursor<'a>> {
+        let node = self.project.disabled.get(key).or_else(|| self.project.root.get("services")?.get(key))?;
+        Some(self.service_cursor(key, node))
+    }
+
+    fn service_cursor(&'a self, key: &str, node: &'a Node) -> Cursor<'a> {
+        let field_path = FieldPath::default().key("services").key(key);
+        Cursor { scope: self, node, location: &node.location, field_path }
+    }
+
+    /// Runs `parse`, and returns its diagnostics instead of recording them.
+    pub(super) fn capture_diagnostics<T>(&self, parse: impl FnOnce() -> T) -> (T, Vec<Diagnostic>) {
+        let (recorded, error_count) = (self.diagnostics.take(), self.error_count.get());
+        let parsed = parse();
+        self.error_count.set(error_count);
+        (parsed, self.diagnostics.replace(recorded))
     }
 
     pub(super) fn find(&self, path: &str) -> FileLookup<'a> {
@@ -124,10 +150,14 @@ pub(super) struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    fn add_diagnostic(&self, outcome: Outcome, text: String) {
+    pub(super) fn diagnostic(&self, outcome: Outcome, text: String) -> Diagnostic {
         let (file, line, field_path) =
             (self.location.file.to_string(), self.location.line, self.field_path.clone());
-        self.scope.diagnostics.borrow_mut().push(Diagnostic { file, line, field_path, outcome, text });
+        Diagnostic { file, line, field_path, outcome, text }
+    }
+
+    fn add_diagnostic(&self, outcome: Outcome, text: String) {
+        self.scope.diagnostics.borrow_mut().push(self.diagnostic(outcome, text));
     }
 
     /// Records that the value declares an object.

@@ -22,7 +22,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     (
         "pull_policy",
         Applied(pull_policy),
-        "each deployment resolves the image, unless `--resolve-image` says otherwise",
+        "with `build`, `up` always builds; otherwise `--resolve-image` decides when the image is resolved",
     ),
     ("pull_refresh_after", Applied(no_op), "each deployment resolves the image"),
     ("runtime", Only(&["runc"]), "the runtime is set in each node's configuration; remove this key"),

@@ -29,7 +29,7 @@ pub(super) fn resolve_environment(from: &Cursor<'_>, into: &mut Draft) {
 }
 
 /// A variable without a value is taken from the deploying machine's environment, if it is set there.
-fn parse_environment(from: &Cursor<'_>) -> BTreeMap<String, Option<String>> {
+pub(super) fn parse_environment(from: &Cursor<'_>) -> BTreeMap<String, Option<String>> {
     let pairs = from.pairs();
     if pairs.iter().any(|(name, _)| name.is_empty()) {
         from.reject("expected NAME=VALUE");

@@ -4,6 +4,7 @@ use super::container::parse_string;
 use super::{Applied, Cursor, Draft, Key, Noted, Rejected, parse_object, sanitize_for_display};
 use crate::short;
 use rswarm_control::model::{Bounds, Constraint, Device, IoBound, Resources, Swap, TaskResources, Ulimit};
+use std::collections::BTreeMap;
 
 pub(super) const KEYS: &[Key<Draft>] = &[
     ("blkio_config", Applied(|from, into| parse_object(from, &[BLKIO_KEYS], &mut into.resources.bounds)), ""),
@@ -31,7 +32,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     ("platform", Applied(parse_platform), "a constraint on the node's CPU architecture"),
     ("shm_size", Applied(parse_shm_size), ""),
     ("storage_opt", Applied(parse_storage_opt), "`size`"),
-    ("ulimits", Applied(parse_ulimits), ""),
+    ("ulimits", Applied(|from, into| into.container.options.ulimits = parse_ulimits(from)), ""),
 ];
 
 /// Resource settings from legacy keys.
@@ -133,7 +134,8 @@ fn parse_platform(from: &Cursor<'_>, into: &mut Draft) {
 }
 
 /// Parses ulimits by name. Each is a number, or a mapping with `soft` and `hard`.
-fn parse_ulimits(from: &Cursor<'_>, into: &mut Draft) {
+pub(super) fn parse_ulimits(from: &Cursor<'_>) -> BTreeMap<String, Ulimit> {
+    let mut ulimits = BTreeMap::new();
     for (name, value) in from.entries() {
         let limit = |key: &str| value.get(key).map(|limit| parse_string(&limit)).unwrap_or_default();
         let limits = if value.is_map() {
@@ -146,11 +148,12 @@ fn parse_ulimits(from: &Cursor<'_>, into: &mut Draft) {
                 value.reject(format!("unknown ulimit; expected one of {}", Ulimit::NAMES.join(", ")));
             }
             Ok((name, ulimit)) => {
-                into.container.options.ulimits.insert(name, ulimit);
+                ulimits.insert(name, ulimit);
             }
             Err(why) => value.reject(why),
         }
     }
+    ulimits
 }
 
 /// The keys of `blkio_config`.

@@ -5,6 +5,8 @@
 
 mod api_socket;
 mod attachments;
+mod build;
+mod build_secrets;
 mod container;
 mod contents;
 mod cursor;
@@ -67,7 +69,7 @@ pub fn read(files: &Files, options: &Options) -> ReadResult {
     };
     let stack = options.name.clone().or_else(|| project.name.clone());
     let mut scope = ParseContext::new(files, &project, stack.clone(), Layout::default());
-    let mut declared = parse_project(&scope);
+    let mut declared = parse_project(&scope, options);
     let uses = scope.mounted_paths.take();
     if !uses.is_empty() {
         scope = ParseContext::new(
@@ -76,7 +78,7 @@ pub fn read(files: &Files, options: &Options) -> ReadResult {
             stack,
             Layout::new(&uses, files, &scope.stack_scoped_name("")),
         );
-        declared = Declared { paths: scope.layout.paths(), ..parse_project(&scope) };
+        declared = Declared { paths: scope.layout.paths(), ..parse_project(&scope, options) };
     }
     let (found, needs) = scope.into_results();
     if !needs.is_empty() {
@@ -88,7 +90,7 @@ pub fn read(files: &Files, options: &Options) -> ReadResult {
 }
 
 /// Parses a project's objects, omitting objects with errors.
-fn parse_project(scope: &ParseContext<'_>) -> Declared {
+fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
     let top = scope.root();
     parse_object(&top, &[TOP_LEVEL_KEYS], &mut ());
     let objects = Rc::new(Objects::read(&top));
@@ -115,6 +117,11 @@ fn parse_project(scope: &ParseContext<'_>) -> Declared {
         disabled: scope.disabled_services(),
         ..Declared::default()
     };
+    for (key, from) in scope.all_services() {
+        if let Some(build) = build::read(&from, key) {
+            declared.builds.entry(scope.service_name(key)).or_insert(build);
+        }
+    }
     let mut contents = BTreeMap::new();
     let own = objects.secrets.values().chain(objects.configs.values());
     add(&top, own.filter_map(|object| object.value.clone()), &mut contents);
@@ -126,6 +133,16 @@ fn parse_project(scope: &ParseContext<'_>) -> Declared {
         declared.create_paths.append(&mut draft.create_paths);
         add(from, draft.contents.drain(..), &mut contents);
         let before = scope.error_count();
+        if let Some((at, build)) = from.get("build").zip(declared.builds.get(&scope.service_name(key))) {
+            match (build.has_image, options.can_build) {
+                (true, true) => {}
+                (true, false) => {
+                    at.warn("not built: the service runs `image`; `rswarm up --build` builds it")
+                }
+                (false, true) => draft.container.image.clone_from(&build.image),
+                (false, false) => at.reject("cannot build here; use `rswarm up`, or set `image`"),
+            }
+        }
         let service = draft.finish(from, key);
         if let Some(other) = names.insert(service.spec.name.clone(), key) {
             from.reject(format!(
@@ -215,6 +232,8 @@ pub fn keys() -> Vec<KnownKey> {
         documented_keys("networks.*.ipam.", &[objects::IPAM_KEYS]),
         documented_keys("networks.*.ipam.config.*.", &[objects::IPAM_CONFIG_KEYS]),
         documented_keys("services.*.blkio_config.", &[limits::BLKIO_KEYS]),
+        documented_keys("services.*.build.", &[build::BUILD_KEYS]),
+        documented_keys("services.*.build.secrets.*.", &[build_secrets::SECRET_KEYS]),
         documented_keys("services.*.configs.*.", &[contents::FILE_KEYS]),
         documented_keys("services.*.depends_on.*.", &[depends_on::DEPENDS_ON_KEYS]),
         documented_keys("services.*.deploy.placement.", &[deploy::PLACEMENT_KEYS]),

@@ -1,8 +1,8 @@
 //! The objects to which services refer: networks, volumes, secrets and configs.
 
-use super::contents;
 use super::names::{as_label, check_label, sanitize_for_display};
 use super::{Applied, Cursor, Key, Noted, Only, Rejected, handled_elsewhere, parse_object};
+use super::{build_secrets, contents};
 use crate::draft::ContentDraft;
 use rswarm_control::admission::NetworkSpec;
 use rswarm_control::model::{ContentKind, HOST_NETWORK, Labels, STACK_LABEL, VolumeScope, VolumeSpec};
@@ -30,7 +30,7 @@ pub(super) struct Object<T> {
 pub(super) struct Objects {
     pub(super) networks: BTreeMap<String, Object<NetworkSpec>>,
     pub(super) volumes: BTreeMap<String, Object<(VolumeSpec, VolumeScope)>>,
-    /// The secrets. An object's value is `None` if it is external or was rejected.
+    /// The secrets. An object's value is `None` if it is external, is only used by builds, or was rejected.
     pub(super) secrets: BTreeMap<String, Object<Option<ContentDraft>>>,
     pub(super) configs: BTreeMap<String, Object<Option<ContentDraft>>>,
     pub(super) services: BTreeSet<String>,
@@ -50,11 +50,13 @@ impl Objects {
         });
         let services = top.get("services");
         let services = services.iter().flat_map(|services| services.node.entries());
+        let build_only = build_secrets::build_only(top.scope);
         Self {
             networks,
             volumes: parse_section(top, "volumes", parse_volume),
-            secrets: parse_section(top, "secrets", |from, key| {
-                parse_secret_or_config(from, key, ContentKind::Secret)
+            secrets: parse_section(top, "secrets", |from, key| match build_only.contains(key) {
+                true => Object { name: key.to_owned(), is_external: false, value: None },
+                false => parse_secret_or_config(from, key, ContentKind::Secret),
             }),
             configs: parse_section(top, "configs", |from, key| {
                 parse_secret_or_config(from, key, ContentKind::Config)
@@ -97,7 +99,7 @@ pub(super) fn labels(from: &Cursor<'_>) -> Labels {
 }
 
 /// The name of an object in the cluster, and whether it is external.
-fn name_and_external(from: &Cursor<'_>, key: &str) -> (String, bool) {
+pub(super) fn name_and_external(from: &Cursor<'_>, key: &str) -> (String, bool) {
     let named = |from: &Cursor<'_>| from.get("name")?.text().map(str::to_owned);
     let external = from.get("external");
     // In old files, `external` holds the name.

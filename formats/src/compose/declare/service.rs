@@ -41,7 +41,6 @@ const IMAGE_LABEL: &str = "com.docker.stack.image";
 pub(super) struct Draft {
     pub(super) objects: Rc<Objects>,
     pub(super) container: ContainerSpec,
-    pub(super) has_image: bool,
     /// Whether the image's entrypoint is cleared, so that the command runs on its own.
     pub(super) drops_entrypoint: bool,
     pub(super) env: BTreeMap<String, String>,
@@ -152,7 +151,6 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
     let mut draft = Draft {
         objects: Rc::clone(objects),
         container: ContainerSpec { labels: labels(from), ..ContainerSpec::new("") },
-        has_image: has_path(from, "image"),
         drops_entrypoint: false,
         env: BTreeMap::new(),
         resources: TaskResources::default(),

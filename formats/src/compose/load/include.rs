@@ -22,7 +22,6 @@ impl Loader<'_> {
     ) -> Option<Node> {
         for entry in as_list(includes) {
             let Some(mut included) = self.load_included(entry, scope, including) else { continue };
-            self.merge_tags.remove_reset(&mut included);
             if let Value::Map(sections) = &mut included.value {
                 sections.retain(|(key, _)| SECTIONS.contains(&key.name.as_str()));
             }
@@ -66,7 +65,10 @@ impl Loader<'_> {
         }
         let variables = self.include_variables(entry, &folder, scope)?;
         let scope = FileScope { number: self.scope_count, folder, variables };
-        self.merge_files(&names, &scope, including)
+        let mut included = self.merge_files(&names, &scope, including)?;
+        self.merge_tags.remove_reset(&mut included);
+        paths::set_default_contexts(&scope.folder, &mut included);
+        Some(included)
     }
 
     /// The variables for an included file. The including file's variables take precedence.

@@ -1,10 +1,10 @@
 //! Lexical path handling. All paths in a project are relative to the directory of its first file; paths from other
 //! files are rewritten when they are loaded.
 
-use crate::compose::tree::{Node, Value};
+use crate::compose::tree::{Key, Node, Value};
 
 /// Resolves `.` and `..` components lexically: `./a/../b` becomes `b`.
-fn normalize_path(path: &str) -> String {
+pub fn normalize_path(path: &str) -> String {
     let (root, mut parts) = (if path.starts_with('/') { "/" } else { "" }, Vec::new());
     for part in path.split('/') {
         match part {
@@ -47,6 +47,11 @@ pub fn is_remote(path: &str) -> bool {
     path.contains("://") || path.starts_with("git@") || path.starts_with("oci:")
 }
 
+/// Whether a build context is a URL. As in Docker, a GitHub repository needs no scheme.
+pub fn is_remote_context(context: &str) -> bool {
+    is_remote(context) || context.starts_with("github.com/")
+}
+
 fn is_absolute(path: &str) -> bool {
     path.starts_with(['/', '~']) || path.get(1..3) == Some(":\\")
 }
@@ -68,14 +73,57 @@ pub fn rebase_paths(folder: &str, root: &mut Node) {
         for key in ["env_file", "label_file"] {
             update_value(service, key, |files| for_each_item(files, |file| rebase_file(folder, file)));
         }
-        update_value(service, "build", |build| match &build.value {
-            Value::Text { .. } => rebase_source(folder, build),
-            _ => update_value(build, "context", |context| rebase_source(folder, context)),
-        });
+        update_value(service, "build", |build| rebase_build(folder, build));
         update_value(service, "volumes", |volumes| {
             for_each_item(volumes, |volume| rebase_volume(folder, volume))
         });
     });
+}
+
+/// Makes the directory of an included project the context of its `build` sections that name none.
+pub fn set_default_contexts(folder: &str, root: &mut Node) {
+    for_each_entry(root, "services", |service| {
+        if let Some(build) = service.get_mut("build")
+            && build.get("context").is_none()
+            && !folder.is_empty()
+            && let Value::Map(entries) = &mut build.value
+        {
+            let key = Key { name: "context".to_owned(), location: build.location.clone() };
+            let value = Value::Text { text: folder.to_owned(), quoted: true };
+            entries.push((key, Node { location: build.location.clone(), value }));
+        }
+    });
+}
+
+fn rebase_build(folder: &str, build: &mut Node) {
+    let rebase_context = |context: &mut Node| {
+        if context.text().is_some_and(|text| !is_remote_context(text)) {
+            rebase_source(folder, context);
+        }
+    };
+    rebase_context(build);
+    update_value(build, "context", rebase_context);
+    for key in ["additional_contexts", "ssh"] {
+        update_value(build, key, |pairs| rebase_pairs(folder, pairs));
+    }
+}
+
+/// Rebases the local paths in a mapping, or in a list of `NAME=PATH`.
+fn rebase_pairs(folder: &str, pairs: &mut Node) {
+    let is_local = |text: &str| !text.is_empty() && !is_remote_context(text) && !text.starts_with("service:");
+    match &mut pairs.value {
+        Value::Map(entries) => {
+            let local = entries.iter_mut().filter(|(_, value)| value.text().is_some_and(is_local));
+            local.for_each(|(_, path)| rebase_path(folder, path));
+        }
+        _ => for_each_item(pairs, |item| {
+            if let Value::Text { text, .. } = &mut item.value
+                && let Some((name, path)) = text.split_once('=').filter(|(_, path)| is_local(path))
+            {
+                *text = format!("{name}={}", join_path(folder, path));
+            }
+        }),
+    }
 }
 
 fn rebase_path(folder: &str, node: &mut Node) {

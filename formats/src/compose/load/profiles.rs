@@ -7,15 +7,15 @@ use crate::files::Outcome;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Loader<'_> {
-    /// Removes the services that have no active profile, and returns their keys. Naming a service on the command line
+    /// Removes the services that have no active profile, and returns them. Naming a service on the command line
     /// activates its profiles. Strips the `profiles` key from the remaining services.
-    pub(super) fn select(&mut self, root: &mut Node, options: &Options) -> BTreeSet<String> {
+    pub(super) fn select(&mut self, root: &mut Node, options: &Options) -> BTreeMap<String, Node> {
         let services = root.get_mut("services").map(|services| &mut services.value);
-        let Some(Value::Map(services)) = services else { return BTreeSet::new() };
+        let Some(Value::Map(services)) = services else { return BTreeMap::new() };
         let named = services.iter().filter(|(key, _)| options.services.contains(&key.name));
         let implied = named.filter_map(|(_, service)| service.get("profiles")).flat_map(profile_names);
         let wanted: BTreeSet<String> = implied.map(str::to_owned).chain(options.profiles.clone()).collect();
-        let mut absent = BTreeMap::new();
+        let (mut absent, mut disabled) = (BTreeMap::new(), BTreeMap::new());
         services.retain_mut(|(name, service)| {
             let Some(profiles) = take(service, "profiles") else { return true };
             let names = profile_names(&profiles);
@@ -26,12 +26,13 @@ impl Loader<'_> {
                 return true;
             }
             absent.insert(name.name.clone(), names.join("`, `"));
+            disabled.insert(name.name.clone(), service.clone());
             false
         });
         for (name, service) in services {
             self.drop_disabled_dependencies(&name.name, service, &absent);
         }
-        absent.into_keys().collect()
+        disabled
     }
 
     /// Removes optional dependencies on disabled services, and rejects required dependencies on them.

@@ -46,7 +46,7 @@ fn rule_for_service_key(path: &[&str]) -> MergeRule {
         ["command" | "entrypoint"] | ["healthcheck", "test"] => MergeRule::Replaced,
         ["environment" | "labels" | "annotations" | "sysctls"]
         | ["deploy", "labels"]
-        | ["build", "args" | "labels" | "additional_contexts"] => MergeRule::Pairs,
+        | ["build", "args" | "labels" | "additional_contexts" | "ssh"] => MergeRule::Pairs,
         ["ports"] => MergeRule::Distinct(port),
         ["volumes" | "devices"] => MergeRule::Distinct(mount),
         ["secrets"] => MergeRule::Distinct(|item| file_identity(item, "/run/secrets/")),
@@ -60,12 +60,14 @@ fn rule_for_service_key(path: &[&str]) -> MergeRule {
             | "group_add" | "links" | "profiles",
         ]
         | ["networks", _, "aliases" | "link_local_ips"]
-        | ["build", "tags" | "platforms"] => MergeRule::Distinct(text_identity),
+        | ["build", "tags" | "platforms" | "extra_hosts"] => MergeRule::Distinct(text_identity),
         ["depends_on"] => MergeRule::Names(&[("condition", "service_started")]),
         ["networks" | "models"] => MergeRule::Names(&[]),
         ["build"] => MergeRule::Shorthand("context"),
         ["logging"] => MergeRule::SameKind("driver"),
-        ["ulimits", _] | ["gpus" | "credential_spec" | "provider"] => MergeRule::MergeMapsOrReplace,
+        ["ulimits", _] | ["build", "ulimits", _] | ["gpus" | "credential_spec" | "provider"] => {
+            MergeRule::MergeMapsOrReplace
+        }
         [.., extension] if extension.starts_with("x-") => MergeRule::MergeMapsOrReplace,
         _ => MergeRule::Plain,
     }

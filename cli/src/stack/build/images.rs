@@ -1,0 +1,141 @@
+//! Finds the images of earlier builds. Resolving their names instead would undo a deployment with `--build`, because a
+//! registry's tag takes precedence over a node's.
+
+use crate::{Client, IntoMessage, pb};
+use anyhow::Result;
+use rswarm_client::decode_all;
+use rswarm_control::model::{Platform, Service, ServiceSpec};
+use rswarm_formats::build::canonical_name;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The service label with the ID of the node that built the image.
+const BUILT_ON_LABEL: &str = "rswarm.built-on";
+
+/// An image as a service refers to it.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct BuiltImage {
+    name: String,
+    digest: String,
+    platforms: Vec<Platform>,
+    node: String,
+}
+
+/// The built images that a stack runs.
+pub(super) struct DeployedImages {
+    /// The ID of the node that the client is connected to.
+    node: String,
+    by_service: BTreeMap<String, BuiltImage>,
+}
+
+impl BuiltImage {
+    pub(super) fn new(name: &str, digest: &str, platform: &str, node: &str) -> Self {
+        let mut parts = platform.split('/').map(str::to_owned);
+        let platforms =
+            Vec::from_iter(parts.next().zip(parts.next()).map(|(os, arch)| Platform { os, arch }));
+        Self { name: name.to_owned(), digest: digest.to_owned(), platforms, node: node.to_owned() }
+    }
+
+    /// Pins a service to this image. The managers do not look up a digest, so the platform is set here too.
+    pub(super) fn apply(&self, spec: &mut ServiceSpec) {
+        spec.labels.insert(BUILT_ON_LABEL.to_owned(), self.node.clone());
+        let task = Arc::make_mut(&mut spec.task);
+        task.placement.platforms.clone_from(&self.platforms);
+        if let Some(container) = task.containers.first_mut() {
+            container.image = format!("{}@{}", self.name, self.digest);
+        }
+    }
+
+    /// The inverse of [`Self::apply`].
+    fn from_spec(spec: &ServiceSpec) -> Option<Self> {
+        let (name, digest) = spec.task.containers.first()?.image.split_once('@')?;
+        let (platforms, node) =
+            (spec.task.placement.platforms.clone(), spec.labels.get(BUILT_ON_LABEL)?.clone());
+        Some(Self { name: name.to_owned(), digest: digest.to_owned(), platforms, node })
+    }
+}
+
+impl DeployedImages {
+    pub(super) async fn fetch(client: &mut Client, stack: &str) -> Result<Self> {
+        let sets = client.control.list_sets(pb::ListSetsRequest::default()).await.into_message()?.sets;
+        let services: Vec<Service> =
+            match sets.iter().find(|set| set.owner == stack && !set.services.is_empty()) {
+                Some(set) => decode_all(client.services(&set.services).await?.services)?,
+                None => Vec::new(),
+            };
+        let specs = services.iter().map(Service::desired_spec);
+        let by_service =
+            specs.filter_map(|spec| Some((spec.name.clone(), BuiltImage::from_spec(spec)?))).collect();
+        Ok(Self { node: client.brief_status().await?.node_id, by_service })
+    }
+
+    /// The last build of `name`, if the stack runs a built image of that name. On the node that built it, the tag is
+    /// current, so `compose build` followed by `up` deploys the new image. Another node's tag may be older.
+    pub(super) async fn find(
+        &self,
+        client: &mut Client,
+        service: &str,
+        name: &str,
+    ) -> Result<Option<BuiltImage>> {
+        let mut images = self.by_service.get(service).into_iter().chain(self.by_service.values());
+        let Some(deployed) = images.find(|image| image.name == name) else { return Ok(None) };
+        let tagged = if deployed.node == self.node { self.find_tagged(client, name).await? } else { None };
+        Ok(tagged.filter(|tagged| tagged.digest != deployed.digest).or_else(|| Some(deployed.clone())))
+    }
+
+    /// Like [`Self::find`], but also finds an image on this node that is not deployed.
+    pub(super) async fn find_any(
+        &self,
+        client: &mut Client,
+        service: &str,
+        name: &str,
+    ) -> Result<Option<BuiltImage>> {
+        match self.find(client, service, name).await? {
+            None => self.find_tagged(client, name).await,
+            found => Ok(found),
+        }
+    }
+
+    /// Represents an image that does not exist yet.
+    pub(super) fn placeholder(&self, name: &str) -> BuiltImage {
+        BuiltImage::new(name, &format!("sha256:{:064}", 0), "", &self.node)
+    }
+
+    async fn find_tagged(&self, client: &mut Client, name: &str) -> Result<Option<BuiltImage>> {
+        // `inspect_images` has no separate error code for a missing image.
+        let listed = client.local.list_images(pb::ListImagesRequest {}).await.into_message()?.images;
+        if !listed.iter().flat_map(|image| &image.references).any(|it| canonical_name(it) == name) {
+            return Ok(None);
+        }
+        let request = pb::InspectImagesRequest { names: vec![name.to_owned()] };
+        let details = client.local.inspect_images(request).await.into_message()?.images.pop();
+        Ok(details.and_then(|details| {
+            let config: serde_json::Value = serde_json::from_slice(&details.config).unwrap_or_default();
+            let platform =
+                ["os", "architecture"].map(|key| config[key].as_str().unwrap_or_default()).join("/");
+            Some(BuiltImage::new(name, &details.image?.digest, &platform, &self.node))
+        }))
+    }
+}
+
+/// The canonical name of a service's image.
+pub(super) fn image_name(spec: &ServiceSpec) -> Option<String> {
+    spec.task.containers.first().map(|container| canonical_name(&container.image))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rswarm_control::model::ContainerSpec;
+
+    #[test]
+    fn only_a_digest_from_a_build_is_reused() {
+        let mut spec = ServiceSpec::new("web", 1, ContainerSpec::new("web:1@sha256:aa"));
+        assert_eq!(BuiltImage::from_spec(&spec), None);
+        let built = BuiltImage::new("web:1", "sha256:bb", "linux/arm64/v8", "node");
+        built.apply(&mut spec);
+        assert_eq!(spec.task.containers[0].image, "web:1@sha256:bb");
+        assert_eq!(spec.task.placement.platforms, [Platform { os: "linux".into(), arch: "arm64".into() }]);
+        assert_eq!(BuiltImage::from_spec(&spec), Some(built));
+    }
+}

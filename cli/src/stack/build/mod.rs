@@ -1,0 +1,196 @@
+//! Builds the images of a project, and pins its services to their digests.
+
+pub mod command;
+mod images;
+mod jobs;
+
+use super::source::ProjectSource;
+use crate::build::Progress;
+use crate::failure::ExitStatus;
+use crate::{Client, Context, Failure, pb};
+use anyhow::Result;
+use images::{BuiltImage, DeployedImages, image_name};
+use rswarm_control::spelling::sanitize_for_display;
+use rswarm_formats::build::{Build, BuildOrder};
+use rswarm_formats::files::{Declared, Outcome};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Which services a deployment builds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BuildPolicy {
+    /// `--build`: all that have a `build` section.
+    All,
+    /// `up`: those without `image`, and those with `pull_policy: build`.
+    Required,
+    /// `up --no-build`: none.
+    Never,
+    /// `stack deploy`: none, and a service without `image` is an error.
+    NeedsFlag,
+}
+
+/// The builds of one deployment, and the images that its services get.
+pub(super) struct ProjectBuilds<'a> {
+    /// The part of the project that is deployed.
+    selected: &'a Declared,
+    order: BuildOrder<'a>,
+    /// By service name.
+    images: BTreeMap<String, BuiltImage>,
+    /// The services that have a `build` section, but whose `image` the managers resolve.
+    unbuilt: Vec<&'a Build>,
+}
+
+impl<'a> ProjectBuilds<'a> {
+    /// Chooses and validates the sections to build.
+    pub(super) fn new(
+        cx: &mut Context,
+        source: &ProjectSource,
+        selected: &'a Declared,
+        policy: BuildPolicy,
+    ) -> Result<Self> {
+        let (mut wanted, mut errors) = (BTreeSet::new(), Vec::new());
+        for (name, build) in selected.builds.iter().filter(|(name, _)| selected.services.contains_key(*name))
+        {
+            let is_required = !build.has_image || build.is_always_built;
+            if policy == BuildPolicy::All || policy == BuildPolicy::Required && is_required {
+                wanted.insert(name.clone());
+            } else if policy == BuildPolicy::NeedsFlag && !build.has_image {
+                let text = "the service has no `image`; add `--build` to build it";
+                errors.push(build.diagnostic(Outcome::Rejected, text));
+            }
+        }
+        source.print_diagnostics(cx, &errors)?;
+        let order = jobs::plan(cx, source, &selected.builds, &wanted)?;
+        Ok(Self { selected, order, images: BTreeMap::new(), unbuilt: Vec::new() })
+    }
+
+    /// Whether there is nothing to build.
+    pub(super) fn is_empty(&self) -> bool {
+        self.order.rounds.is_empty()
+    }
+
+    /// Gives the services that are not built now the images of their earlier builds. With `resolves_images`, those that
+    /// set `image` leave it to the managers instead. Returns notes.
+    pub(super) async fn reuse(
+        &mut self,
+        client: &mut Client,
+        stack: &str,
+        resolves_images: bool,
+    ) -> Result<Vec<String>> {
+        let built: BTreeSet<&String> = self.order.builds().flat_map(Build::names).collect();
+        let mut users = self.users_of(self.selected.builds.values());
+        users.retain(|(_, image, _)| !built.contains(image));
+        if users.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (deployed, mut notes) = (DeployedImages::fetch(client, stack).await?, Vec::new());
+        for (service, image, build) in users {
+            let own = self.selected.builds.get(service);
+            let found = match own {
+                // Nobody chose the default name, so a registry's image of that name is unrelated.
+                Some(own) if !own.has_image => {
+                    let found = deployed.find_any(client, service, image).await?;
+                    let help = "run `rswarm up --build`, or `rswarm compose build` first";
+                    Some(found.ok_or_else(|| never_built(own).with_help(help))?)
+                }
+                _ if resolves_images => None,
+                _ if build.has_image => deployed.find(client, service, image).await?,
+                _ => deployed.find_any(client, service, image).await?,
+            };
+            if let Some(own) = own.filter(|own| own.has_image) {
+                let [key, image] = [&own.key, image].map(|text| sanitize_for_display(text));
+                notes.push(match found {
+                    Some(_) => format!(
+                        "Note: {key} uses the last build of {image}; add `--build` to rebuild it, or \
+                         `--resolve-image always` to use the registry's image"
+                    ),
+                    None => format!("Note: {key} uses the existing image {image}; add `--build` to build it"),
+                });
+                self.unbuilt.extend(found.is_none().then_some(own));
+            }
+            self.images.extend(found.map(|found| (service.clone(), found)));
+        }
+        Ok(notes)
+    }
+
+    /// Runs the builds.
+    pub(super) async fn build(
+        &mut self,
+        client: &mut Client,
+        source: &ProjectSource,
+        progress: Progress,
+    ) -> Result<()> {
+        let node = client.brief_status().await?.node_id;
+        let results =
+            jobs::run(client, source.base_directory(), &self.selected.builds, &self.order, progress).await?;
+        for (service, image, build) in self.users_of(self.order.builds()) {
+            let pb::BuildResult { digest, platform, .. } = &results[&build.image];
+            self.images.insert(service.clone(), BuiltImage::new(image, digest, platform, &node));
+        }
+        Ok(())
+    }
+
+    /// For a dry run: substitutes earlier images for those that would be built. Returns warnings that say so.
+    pub(super) async fn preview(
+        &mut self,
+        client: &mut Client,
+        stack: &str,
+        saves_plan: bool,
+    ) -> Result<Vec<String>> {
+        let (deployed, mut warnings) = (DeployedImages::fetch(client, stack).await?, Vec::new());
+        for (service, image, build) in self.users_of(self.order.builds()) {
+            let (found, effect) = match deployed.find_any(client, service, image).await? {
+                Some(found) => (found, "uses the existing image, without later changes to its source files"),
+                None if saves_plan => {
+                    let help = "`--plan-out` builds nothing; run `rswarm compose build` first";
+                    return Err(never_built(build).with_help(help).into());
+                }
+                None => (deployed.placeholder(image), "shows zeros for its digest"),
+            };
+            warnings.push(format!(
+                "{image} would be built for {service}; a dry run builds nothing, so the plan {effect}"
+            ));
+            self.images.insert(service.clone(), found);
+        }
+        Ok(warnings)
+    }
+
+    /// Puts the images into the services.
+    pub(super) fn pin(&self, declared: &mut Declared) {
+        for (name, service) in &mut declared.services {
+            if let Some(image) = self.images.get(name) {
+                image.apply(&mut service.spec);
+            }
+        }
+    }
+
+    /// Suggests `--build` in the error of a deployment, if a missing image could have been built.
+    pub(super) async fn explain(&self, client: &mut Client, mut error: anyhow::Error) -> anyhow::Error {
+        let Some(failure) = error.downcast_mut::<Failure>() else { return error };
+        for build in self.unbuilt.iter().filter(|_| failure.exit_status != ExitStatus::Interrupted) {
+            let found =
+                client.diagnostics.look_up_image(pb::LookUpRequest { name: build.image.clone() }).await;
+            if found.is_ok_and(|found| !found.get_ref().why.is_empty()) {
+                let help = format!("image {} was not found; add `--build` to build it", build.image);
+                *failure = failure.clone().with_help(help);
+                break;
+            }
+        }
+        error
+    }
+
+    /// The deployed services whose image one of these builds produces, each with the image's name and the build.
+    fn users_of(&self, builds: impl Iterator<Item = &'a Build>) -> Vec<(&'a String, &'a String, &'a Build)> {
+        let names: BTreeMap<_, _> =
+            builds.flat_map(|build| build.names().map(move |name| (name, build))).collect();
+        let users = self.selected.services.iter().filter_map(|(name, service)| {
+            let (image, build) = names.get_key_value(&image_name(&service.spec)?)?;
+            Some((name, *image, *build))
+        });
+        users.collect()
+    }
+}
+
+fn never_built(build: &Build) -> Failure {
+    let key = sanitize_for_display(&build.key);
+    Failure::general(format!("image {} of service `{key}` has not been built on this node", build.image))
+}
