@@ -4,12 +4,14 @@
 pub mod acme;
 mod api;
 pub mod browser;
+mod build;
 mod cluster;
 pub mod command;
 pub mod exec;
 mod failover;
 mod figure;
 pub mod gateway;
+pub mod host_image;
 mod idle;
 mod lab;
 mod load;
@@ -51,6 +53,8 @@ pub enum Kind {
     Exec,
     /// Pulling a new 100 MB image on five nodes compared with one, and how often the registry serves each blob
     Rollout,
+    /// Image builds compared with buildah, and the time from an edit until three nodes serve it; needs 12 GB of disk
+    Build,
     /// Deploying a stack of 100 services on three nodes: planning, starting tasks, and redeploying without changes
     Stack,
     /// The Docker API: listing 1,000 services and their tasks, and streaming events to clients
@@ -88,8 +92,8 @@ pub enum Kind {
     Overlay,
     /// Time to create and to remove a five-node lab
     Lab,
-    /// All of the above except leader-kill, exec, rollout, stack, api, gateway, observe, page, task-exit, volume-move
-    /// and lab, in this order
+    /// All of the above except leader-kill, exec, rollout, build, stack, api, gateway, observe, page, task-exit,
+    /// volume-move and lab, in this order
     All,
 }
 
@@ -253,6 +257,7 @@ async fn run_on_cluster(
 ) -> Result<()> {
     let nodes = match options.kind {
         Kind::Rollout => rollout::NODES,
+        Kind::Build => build::NODES,
         Kind::Stack => stack::NODES,
         Kind::Api => api::NODES,
         Kind::Observe => observe::NODES,
@@ -268,6 +273,9 @@ async fn run_on_cluster(
     }
     if options.kind == Kind::Rollout {
         figures.extend(rollout::run(&testbed, trials(5)).await.context("rollout")?);
+    }
+    if options.kind == Kind::Build {
+        build::run(&testbed, trials(3), figures).await.context("build")?;
     }
     if options.kind == Kind::Stack {
         figures.extend(stack::run(&testbed, trials(5)).await.context("stack")?);
