@@ -24,9 +24,9 @@ const ROOT: u32 = 0;
 const NOBODY: u32 = 65_534;
 
 /// The address of every name, outside of the lab's subnet.
-const SERVER: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 5);
+pub const SERVER: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 5);
 /// The host's DNS server is on loopback, as with systemd-resolved.
-const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
+pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 const CONFIG: &str = "insecure-registries = ['registry.test:5000']\n";
 
 #[test]
@@ -211,7 +211,7 @@ fn after_lab_env(script: &str) -> String {
 }
 
 /// Responds to every A query with [`SERVER`], and to other queries with no records (RFC 1035, section 4.1).
-fn serve_dns() {
+pub fn serve_dns() {
     let socket = UdpSocket::bind((RESOLVER, 53)).unwrap();
     thread::spawn(move || {
         let mut buffer = [0; 512];

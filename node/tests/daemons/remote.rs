@@ -16,13 +16,13 @@ echo $$ >"$HOME/pid"
 cd / && exec "$@"
 "#;
 
-struct Laptop {
+pub struct Laptop {
     home: PathBuf,
     url: String,
 }
 
 impl Laptop {
-    fn new(sandbox: &Sandbox, node: &Node<'_>) -> Self {
+    pub fn new(sandbox: &Sandbox, node: &Node<'_>) -> Self {
         let home = sandbox.path("shop");
         fs::create_dir_all(home.join("bin")).expect("a directory");
         fs::write(home.join("ssh"), SSH).expect("a file");
@@ -37,7 +37,7 @@ impl Laptop {
 
     /// Runs a shell script, in which `$URL` is the node, and checks its exit code and part of its output.
     #[track_caller]
-    fn expect(&self, script: &str, code: i32, text: &str) {
+    pub fn expect(&self, script: &str, code: i32, text: &str) {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-ec", &format!("exec 2>&1; {script}")]).current_dir(&self.home).env_clear();
         shell.env("HOME", &self.home).env("URL", &self.url);

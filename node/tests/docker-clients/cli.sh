@@ -86,6 +86,18 @@ for _ in {1..20}; do
     prints '.*rswarm run.*' run busybox true
 done
 
+# A node without Docker, where `docker` is a link to rswarm. A script stands in for `ssh`.
+mkdir -p laptop server
+ln -sf "$(command -v rswarm)" server/docker
+cat >laptop/ssh <<'END'
+#!/bin/sh
+while [ "$1" != -- ]; do shift; done
+shift 2
+exec env -i PATH="$PWD/server" /bin/sh -c "$*"
+END
+chmod +x laptop/ssh
+PATH=$PWD/laptop:$PATH check -H ssh://root@n1 service inspect agent
+
 check system prune --all --force --filter until=24h
 replicas agent 2/2
 

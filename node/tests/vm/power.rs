@@ -1,6 +1,6 @@
 //! Creates services on a manager, each after the previous one was acknowledged, and cuts the machine's power
 //! with its page cache, again and again with the same disk. There is only one manager, so that no other could
-//! have kept what it lost.
+//! have kept what it lost. Each boot also builds an image just before, which must be intact in the next.
 
 use rswarm_netoverlay::device::link::Links;
 use rswarm_netoverlay::device::netns::Netns;
@@ -109,7 +109,9 @@ pub fn guest_main() -> Result<(), Box<dyn Error>> {
     for name in services()?.lines() {
         println!("{FOUND}{name}");
     }
+    boot.checked_sub(1).map_or(Ok(()), check_image)?;
     println!("{ALL_FOUND}");
+    build_image(boot)?;
     let next = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for _ in 0..WRITERS {
@@ -127,6 +129,33 @@ pub fn guest_main() -> Result<(), Box<dyn Error>> {
         }
     });
     Ok(())
+}
+
+fn image_content(boot: usize) -> String {
+    format!("built in boot {boot}\n").repeat(5000)
+}
+
+/// Builds and tags the image of a boot, and returns its reference.
+fn build_image(boot: usize) -> Result<String, Box<dyn Error>> {
+    std::fs::create_dir_all("/tmp/context")?;
+    std::fs::write("/tmp/context/file", image_content(boot))?;
+    std::fs::write("/tmp/context/Dockerfile", "FROM rswarm/demo\nCOPY file /")?;
+    rswarm(&["build", "-t", &format!("built:{boot}"), "/tmp/context"])
+}
+
+/// Checks the tag, the unpacked layer and the blobs of an earlier boot's image.
+fn check_image(boot: usize) -> Result<(), Box<dyn Error>> {
+    let (image, service) = (format!("built:{boot}"), format!("built-{boot}"));
+    rswarm(&["image", "save", "--output", "/tmp/image.tar", &image])?;
+    let flags = ["--network", "host", "--update-progress-deadline", "200s"];
+    rswarm(&[&["service", "create", "--name", &service], &flags[..], &[&image]].concat())?;
+    rswarm(&["cp", &format!("{service}:/file"), "/tmp/file"])?;
+    rswarm(&["service", "rm", &service])?;
+    if std::fs::read_to_string("/tmp/file")? != image_content(boot) {
+        return Err(format!("the file in {image} is damaged").into());
+    }
+    // Loading verifies the digests.
+    rswarm(&["image", "load", "--input", "/tmp/image.tar"]).map(drop)
 }
 
 /// The names of all services, as soon as the manager leads.
