@@ -18,6 +18,13 @@ const EXCLUSIVE: [&str; 2] = ["maintenance.md", "production.md"];
 const READ_ONLY_COMMANDS: [&str; 6] = ["curl", "logs", "ls", "ps", "status", "why"];
 /// How the pages abbreviate a join token.
 const TOKEN: &str = "RSWTKN-1-…";
+/// Stands in for `ssh`. Commands for the laptop run on n1, which is also where they log in.
+const SSH: &str = r#"#!/bin/sh
+while [ "$1" != -- ]; do shift; done
+[ "$2" = n1 ] || exit 255
+shift 2
+cd / && exec "$@"
+"#;
 
 #[test]
 fn the_tutorial_and_the_guides_work_as_written() {
@@ -31,6 +38,9 @@ fn the_tutorial_and_the_guides_work_as_written() {
             let is_listening = || Ok(cluster.lab.node(node).rswarm(&["image", "ls"])?.code == 0);
             eventually("the daemon is listening", 20, is_listening)?;
         }
+        // A file that this process has written cannot be run while another thread's fork holds it open.
+        fs::write(cluster.lab.directory().join("ssh"), SSH)?;
+        run(cluster, "n1", cluster.lab.directory(), "install -D ssh laptop/ssh", &[])?;
         run_page(cluster, "tutorial.md")?;
         thread::scope(|scope| {
             let readers: Vec<_> =
@@ -124,7 +134,8 @@ fn run_page(cluster: &Cluster, page: &str) -> Result<()> {
 
 /// Runs a command, which must print every line that the page shows, and fail only if the page shows an error.
 fn run(cluster: &Cluster, node: &str, directory: &Path, line: &str, documented: &[String]) -> Result<String> {
-    let script = format!("cd \"$0\" && {line}");
+    let script =
+        format!(r#"export PATH="$0/../laptop:$PATH" XDG_CACHE_HOME="$0/../laptop"; cd "$0" && {line}"#);
     let directory = directory.to_string_lossy();
     let result = cluster.lab.node(node).exec(&["bash", "-o", "pipefail", "-c", &script, &directory])?;
     let printed = format!("{}\n{}", result.stdout, result.stderr);
@@ -149,7 +160,7 @@ fn steps(page: &str) -> Result<Vec<Step>> {
                 SKIP_MARKERS.iter().any(|mark| first.starts_with(mark)),
                 "`{first}` is none of {SKIP_MARKERS:?}"
             );
-        } else if let ("yaml", Some(name)) = (language, first.strip_prefix("# ")) {
+        } else if let ("yaml" | "dockerfile", Some(name)) = (language, first.strip_prefix("# ")) {
             steps.push(Step::File { name: name.into(), text: text.into() });
         } else if ["sh", "console"].contains(&language) {
             steps.extend(commands(text, language == "console")?);
@@ -165,7 +176,7 @@ fn commands(block: &str, has_prompts: bool) -> Result<Vec<Step>> {
         let prompt = line.split_once("$ ").filter(|(node, _)| node.chars().all(char::is_alphanumeric));
         match (if has_prompts { prompt } else { Some(("", line)) }, commands.last_mut()) {
             (Some((node, line)), _) => {
-                let node = if node.is_empty() { "n1" } else { node };
+                let node = if ["", "laptop"].contains(&node) { "n1" } else { node };
                 commands.push(Step::Command { node: node.into(), line: line.into(), output: Vec::new() });
             }
             (None, Some(Step::Command { output, .. })) => output.push(line.into()),
