@@ -196,6 +196,7 @@ struct Memory {
 
 #[derive(Deserialize)]
 struct Cpu {
+    shares: Option<u64>,
     quota: Option<i64>,
     period: Option<u64>,
 }
@@ -254,6 +255,7 @@ impl Resources {
         };
         Limits {
             nano_cpus,
+            cpu_weight: self.cpu.as_ref().and_then(|cpu| cpu.shares).map(Limits::cpu_weight_from_shares),
             memory_bytes,
             pids: self.pids.as_ref().and_then(|pids| pids.limit).and_then(positive),
             swap_bytes,

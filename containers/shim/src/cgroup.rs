@@ -31,6 +31,10 @@ const CPU_PERIOD_US: u64 = 100_000;
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The kernel's default weight for a cgroup's share of a disk.
 const IO_WEIGHT_DEFAULT: u16 = 100;
+/// The kernel's default CPU weight in cgroup v2, and its equivalent in cgroup v1.
+const CPU_WEIGHT_DEFAULT: u64 = 100;
+const CPU_SHARES_DEFAULT: u64 = 1024;
+const CPU_WEIGHT_MAX: u16 = 10_000;
 /// The kernel rejects quotas below this.
 const QUOTA_MIN_US: u64 = 1_000;
 
@@ -93,6 +97,9 @@ fn filesystem_magic(path: &Path) -> Option<i64> {
 pub struct Limits {
     /// The CPU limit, in billionths of one CPU.
     pub nano_cpus: Option<u64>,
+    /// The share of the CPUs under contention, from 1 to 10,000 as in cgroup v2; `None` means 100.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_weight: Option<u16>,
     /// The memory limit, in bytes.
     pub memory_bytes: Option<u64>,
     /// The maximum number of processes and threads.
@@ -149,12 +156,24 @@ pub enum MissingController {
 }
 
 impl Limits {
+    /// The CPU weight on the scale of cgroup v1 and of the OCI specification.
+    pub fn cpu_shares(&self) -> Option<u64> {
+        let weight = self.cpu_weight?.clamp(1, CPU_WEIGHT_MAX);
+        Some(u64::from(weight) * CPU_SHARES_DEFAULT / CPU_WEIGHT_DEFAULT)
+    }
+
+    /// The inverse of [`Self::cpu_shares`].
+    pub fn cpu_weight_from_shares(shares: u64) -> u16 {
+        let weight = shares.saturating_mul(CPU_WEIGHT_DEFAULT).div_ceil(CPU_SHARES_DEFAULT);
+        weight.clamp(1, CPU_WEIGHT_MAX.into()) as u16
+    }
+
     /// Returns these limits, minus any that the machine cannot enforce.
     pub fn without_unsupported(mut self, unsupported: &[MissingController]) -> Self {
         for missing_controller in unsupported {
             match missing_controller {
                 MissingController::Memory => self.memory_bytes = None,
-                MissingController::Cpu => self.nano_cpus = None,
+                MissingController::Cpu => (self.nano_cpus, self.cpu_weight) = (None, None),
                 MissingController::Pids => self.pids = None,
             }
         }
@@ -260,6 +279,7 @@ impl Cgroup {
         self.limit_memory(limits)?;
         self.limit_huge_pages(limits)?;
         self.limit_io(limits)?;
+        self.set_cpu_weight(limits)?;
         let or_max = |value: Option<u64>| value.map_or("max".to_owned(), |value| value.to_string());
         let quota_us =
             limits.nano_cpus.map(|nano| (nano / (1_000_000_000 / CPU_PERIOD_US)).max(QUOTA_MIN_US));
@@ -274,6 +294,15 @@ impl Cgroup {
         let quota = quota_us.map_or("-1".to_owned(), |quota| quota.to_string());
         self.set("cpu", "cpu.cfs_quota_us", &quota, quota_us.is_some())?;
         self.set("pids", "pids.max", &or_max(limits.pids), limits.pids.is_some())
+    }
+
+    fn set_cpu_weight(&self, limits: &Limits) -> io::Result<()> {
+        let (shares, needed) =
+            (limits.cpu_shares().unwrap_or(CPU_SHARES_DEFAULT), limits.cpu_weight.is_some());
+        match self.layout.unified_controls {
+            true => self.set("", "cpu.weight", &Limits::cpu_weight_from_shares(shares).to_string(), needed),
+            false => self.set("cpu", "cpu.shares", &shares.to_string(), needed),
+        }
     }
 
     fn limit_memory(&self, limits: &Limits) -> io::Result<()> {

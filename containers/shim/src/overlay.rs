@@ -16,6 +16,15 @@ pub fn mount(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     replace_links(bundle, mount_point)
 }
 
+/// The options that keep the writable layer from referring to lower layers, if the container needs that.
+fn layer_options(bundle: &Bundle) -> &'static [(&'static str, &'static str)] {
+    match bundle.launch_options.self_contained_layer {
+        // `redirect_dir=off` can mean `follow`, which the kernel rejects together with `userxattr`.
+        true => &[("metacopy", "off"), ("redirect_dir", "nofollow"), ("index", "off")],
+        false => &[],
+    }
+}
+
 fn mount_layers(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     let launch = &bundle.launch_options;
     let target = sys::open(mount_point, libc::O_PATH | libc::O_DIRECTORY)?;
@@ -40,6 +49,7 @@ fn mount_layers(bundle: &Bundle, mount_point: &Path) -> Result<()> {
     // The writable layer need not survive a crash. Without this option, each unmount would sync the whole
     // underlying file system.
     overlay.set("volatile", None).map_err(|error| StartFailure::from_io("overlay volatile", &error))?;
+    layer_options(bundle).iter().try_for_each(|(key, value)| set(key, Path::new(value)))?;
     set("upperdir", &launch.upper)?;
     set("workdir", &launch.work)?;
     sys::move_mount(&overlay.mount(0)?, &target)
@@ -55,7 +65,8 @@ fn mount_with_option_string(bundle: &Bundle, mount_point: &Path) -> Result<()> {
         opened.iter().map(|fd| format!("/proc/self/fd/{}", fd.as_raw_fd())).collect();
     let (work, upper) = (names.pop().unwrap_or_default(), names.pop().unwrap_or_default());
     let marks = if sys::in_user_namespace() { ",userxattr" } else { "" };
-    let data = format!("lowerdir={},upperdir={upper},workdir={work},volatile{marks}", names.join(":"));
+    let mut data = format!("lowerdir={},upperdir={upper},workdir={work},volatile{marks}", names.join(":"));
+    data.extend(layer_options(bundle).iter().map(|(key, value)| format!(",{key}={value}")));
     let data = c_string(data)?;
     let overlay = Some(c"overlay");
     mount_legacy(overlay, &c_path(mount_point)?, overlay, 0, Some(&data), "mount overlay")

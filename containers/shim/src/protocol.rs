@@ -79,6 +79,9 @@ pub struct LaunchOptions {
     /// never disconnected for being slow: the container blocks instead, as on a pipe.
     #[serde(default)]
     pub awaits_listener: bool,
+    /// The writable layer never refers to files of the lower layers.
+    #[serde(default)]
+    pub self_contained_layer: bool,
     /// The container gets a terminal of this size for its standard streams.
     #[serde(default)]
     pub tty: Option<WindowSize>,

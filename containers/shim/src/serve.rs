@@ -30,6 +30,9 @@ use crate::users::UserNamespace;
 /// How long the shim reads output after the container has exited. A process outside the container may keep the
 /// pipes open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// How many reads may follow that timeout, enough to empty a pipe of 1 MiB. On a busy machine, the timeout can pass
+/// before the shim has read what the container wrote.
+const LATE_READS_MAX: usize = 32;
 /// How long a container with [`awaits_listener`](rswarm_shim::protocol::LaunchOptions::awaits_listener) waits for a
 /// client to attach.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -127,6 +130,7 @@ impl<'a> Shim<'a> {
 
     /// Serves until the container has exited and its exit is recorded.
     pub fn run(mut self, listener: &UnixListener, signals: &OwnedFd) {
+        let mut late_reads = 0;
         loop {
             let fixed = [listener.as_raw_fd(), signals.as_raw_fd()];
             let full: Vec<RawFd> =
@@ -161,7 +165,14 @@ impl<'a> Shim<'a> {
                 && !self.is_output_paused()
                 && (self.outputs.is_empty() || Instant::now() >= until)
             {
-                return self.finalize_exit(status);
+                let outputs: Vec<RawFd> = self.outputs.iter().map(|(_, fd)| fd.as_raw_fd()).collect();
+                if outputs.is_empty()
+                    || late_reads == LATE_READS_MAX
+                    || poll(&outputs, &[], Some(until)).is_empty()
+                {
+                    return self.finalize_exit(status);
+                }
+                late_reads += 1;
             }
             let can_accept = ready.contains(&listener.as_raw_fd());
             for fd in ready {

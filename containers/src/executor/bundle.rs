@@ -138,6 +138,7 @@ pub(super) fn write(
         init: request.init,
         stdin: request.options.stdin,
         awaits_listener: request.options.awaits_listener,
+        self_contained_layer: request.self_contained_layer,
         tty: request.tty.then_some(DEFAULT_TERMINAL_SIZE),
         cgroup: cgroup.cloned(),
         shims: shims.cloned(),
@@ -444,6 +445,9 @@ fn oci_resources(request: &ContainerRequest) -> Value {
     }
     if let Some(nano_cpus) = limits.nano_cpus {
         resources["cpu"] = json!({"quota": (nano_cpus / 10_000).max(1_000), "period": 100_000});
+    }
+    if let Some(shares) = limits.cpu_shares() {
+        resources["cpu"]["shares"] = json!(shares);
     }
     if !limits.huge_pages.is_empty() {
         let limit =

@@ -49,6 +49,9 @@ pub struct ContainerRequest {
     pub limits: Limits,
     /// The size limit of the container's writable layer, in bytes; `None` means unlimited.
     pub layer_bytes: Option<u64>,
+    /// The writable layer never refers to files of the lower layers, so it can become an image layer. The overlay is
+    /// mounted without `metacopy`, `redirect_dir` and `index`, whatever the kernel's defaults are.
+    pub self_contained_layer: bool,
     /// The number of the stop signal.
     pub stop_signal: i32,
     /// The grace period if the container's shim has to stop it without the daemon.

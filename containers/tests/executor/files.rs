@@ -18,7 +18,22 @@ pub const CLAIMS: &[Claim] = claims![
     mounts_propagate_as_requested,
     files_are_copied_out_of_running_and_exited_containers,
     files_are_copied_into_a_container_and_nowhere_else,
+    the_writable_layer_can_outlive_its_container,
 ];
+
+fn the_writable_layer_can_outlive_its_container(bench: &mut Bench) {
+    let mut request = bench.request(&["write", "/made"]);
+    request.self_contained_layer = true;
+    request.limits.cpu_weight = Some(20);
+    let id = bench.start(request).unwrap();
+    let layers = bench.executor.layers(&id).unwrap();
+    assert!(layers.mount_targets.iter().any(|target| target == "/etc/hosts"));
+    assert!(layers.lower.last().unwrap().join(".dockerenv").exists());
+    let taken = bench.directory.path().join("taken");
+    bench.wait(bench.executor.take_layer(&id, &taken)).unwrap();
+    bench.wait(bench.executor.remove(&id)).unwrap();
+    assert!(taken.join("made").exists());
+}
 
 fn mounts_are_what_was_asked_for(bench: &mut Bench) {
     let shared = bench.directory.path().join("shared");
