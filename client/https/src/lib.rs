@@ -1,17 +1,18 @@
-//! An HTTP and HTTPS client for external servers: ACME servers, DNS providers and metrics collectors. Requests are
-//! rare, so each uses its own connection. Redirects are not followed.
+//! An HTTP and HTTPS client for external servers: ACME servers, DNS providers, metrics collectors and downloads.
+//! Requests are rare, so each uses its own connection. Redirects are not followed.
 
 pub mod lab;
 pub mod tcp;
 
 use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
-use http::header::{HOST, HeaderValue};
+use http::header::{HOST, HeaderValue, PROXY_AUTHORIZATION};
 use http::uri::{PathAndQuery, Scheme};
 use http::{Request, Response, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
+pub use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper_util::client::proxy::matcher::Matcher;
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
@@ -35,7 +36,7 @@ pub struct HttpsClient {
 }
 
 /// A response future. It is boxed, so that the request code is compiled once here and not in every calling crate.
-type ResponseFuture<'a> = Pin<Box<dyn Future<Output = Result<Response<Bytes>>> + Send + 'a>>;
+type ResponseFuture<'a, B = Bytes> = Pin<Box<dyn Future<Output = Result<Response<B>>> + Send + 'a>>;
 
 /// A connection with or without TLS.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -66,25 +67,51 @@ impl HttpsClient {
         })
     }
 
-    async fn send_and_read(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>> {
-        let uri = request.uri().clone();
-        let authority = uri.authority().context("the URL has no host")?;
-        // Strip the userinfo.
-        let server = authority.as_str().rsplit('@').next().unwrap_or_default();
-        request.headers_mut().insert(HOST, HeaderValue::from_str(server)?);
-        *request.uri_mut() = uri.path_and_query().map_or("/", PathAndQuery::as_str).parse()?;
+    /// Sends a request, and returns the response before its body has arrived. The caller limits its time and size.
+    /// Unlike [`Self::send_request`], this also uses the proxy in `HTTP_PROXY`.
+    ///
+    /// # Errors
+    /// If the server is unreachable.
+    pub fn send_streaming(&self, request: Request<Bytes>) -> ResponseFuture<'_, Incoming> {
+        let uri = request.uri();
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let proxy =
+            tcp::find_proxy(&self.proxy_matcher, uri, host).filter(|_| uri.scheme() == Some(&Scheme::HTTP));
+        Box::pin(self.send(request, proxy))
+    }
 
-        let is_tls = uri.scheme() == Some(&Scheme::HTTPS);
-        let port = authority.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let stream = self.connect(&uri, authority.host().trim_matches(['[', ']']), port, is_tls).await;
-        let stream = TokioIo::new(stream.with_context(|| format!("cannot reach {server}"))?);
-        let (mut sender, connection) = http1::handshake(stream).await?;
-        // The task finishes once the response has been read.
-        tokio::spawn(connection);
-        let (parts, body) = sender.send_request(request.map(Full::new)).await?.into_parts();
+    async fn send_and_read(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
+        let server = host_and_port(request.uri())?.to_owned();
+        let (parts, body) = self.send(request, None).await?.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
         let body = body.map_err(|error| anyhow!("cannot read the response from {server}: {error}"))?;
         Ok(Response::from_parts(parts, body.to_bytes()))
+    }
+
+    async fn send(
+        &self,
+        mut request: Request<Bytes>,
+        http_proxy: Option<Intercept>,
+    ) -> Result<Response<Incoming>> {
+        let uri = request.uri().clone();
+        let (server, path) = (host_and_port(&uri)?, uri.path_and_query().map_or("/", PathAndQuery::as_str));
+        request.headers_mut().insert(HOST, HeaderValue::from_str(server)?);
+        let stream: Box<dyn Stream> = if let Some(proxy) = http_proxy {
+            // The absolute form of RFC 9112, section 3.2.2.
+            *request.uri_mut() = format!("http://{server}{path}").parse()?;
+            request.headers_mut().extend(proxy.basic_auth().map(|auth| (PROXY_AUTHORIZATION, auth.clone())));
+            Box::new(tcp::connect_to_proxy(&proxy).await.context("cannot reach the proxy in HTTP_PROXY")?)
+        } else {
+            *request.uri_mut() = path.parse()?;
+            let is_tls = uri.scheme() == Some(&Scheme::HTTPS);
+            let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
+            let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+            self.connect(&uri, host, port, is_tls).await.with_context(|| format!("cannot reach {server}"))?
+        };
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        // The task finishes once the response has been read or dropped.
+        tokio::spawn(connection);
+        Ok(sender.send_request(request.map(Full::new)).await?)
     }
 
     async fn connect(&self, url: &Uri, host: &str, port: u16, is_tls: bool) -> Result<Box<dyn Stream>> {
@@ -95,6 +122,11 @@ impl HttpsClient {
         let name = ServerName::try_from(host.to_owned())?;
         Ok(Box::new(TlsConnector::from(self.tls.clone()).connect(name, stream).await?))
     }
+}
+
+/// The URL's authority without its userinfo.
+fn host_and_port(uri: &Uri) -> Result<&str> {
+    Ok(uri.authority().context("the URL has no host")?.as_str().rsplit('@').next().unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -152,6 +184,29 @@ mod tests {
         let (received, result) = tokio::join!(serve, client.send_request(request));
         assert!(received.starts_with(b"CONNECT acme.test:443 "));
         assert!(format!("{:#}", result.expect_err("the proxy rejects it")).contains("status 407"));
+    }
+
+    #[tokio::test]
+    async fn a_plain_download_goes_through_the_proxy() {
+        let proxy = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let proxies = Matcher::builder()
+            .http(format!("http://a:b@{}", proxy.local_addr().expect("an address")))
+            .build();
+        let client = HttpsClient { proxy_matcher: Arc::new(proxies), ..HttpsClient::new().expect("TLS") };
+        let serve = async {
+            let (mut stream, _) = proxy.accept().await.expect("a connection");
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\n") {
+                assert!(stream.read_buf(&mut request).await.expect("a request") > 0);
+            }
+            stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.expect("a response");
+            String::from_utf8(request).expect("text")
+        };
+        let request = Request::get("http://files.test/a").body(Bytes::new()).expect("a request");
+        let (received, result) = tokio::join!(serve, client.send_streaming(request));
+        assert!(received.starts_with("GET http://files.test/a "), "{received}");
+        assert!(received.contains("proxy-authorization: Basic YTpi"), "{received}");
+        assert_eq!(result.expect("a response").status(), 204);
     }
 
     #[tokio::test]

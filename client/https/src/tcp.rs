@@ -20,11 +20,15 @@ const PROXY_RESPONSE_BYTES_MAX: usize = 8 << 10;
 /// Connects to the host of an HTTPS URL, through a proxy if one of `proxies` applies. As in Go, loopback is never
 /// proxied.
 pub async fn connect_for_tls(proxies: &Matcher, url: &Uri, host: &str, port: u16) -> io::Result<TcpStream> {
-    let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    match proxies.intercept(url).filter(|_| !is_loopback) {
+    match find_proxy(proxies, url, host) {
         Some(proxy) => connect_via_proxy(&proxy, host, port).await,
         None => connect(host, port).await,
     }
+}
+
+pub(crate) fn find_proxy(proxies: &Matcher, url: &Uri, host: &str) -> Option<Intercept> {
+    let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    proxies.intercept(url).filter(|_| !is_loopback)
 }
 
 /// Connects to a host with Happy Eyeballs (RFC 8305): attempts are staggered and alternate between address families,
@@ -68,15 +72,22 @@ async fn connect_first<T, F: Future<Output = io::Result<T>>>(
     }
 }
 
+pub(crate) async fn connect_to_proxy(proxy: &Intercept) -> io::Result<TcpStream> {
+    let uri = proxy.uri();
+    if uri.scheme().is_some_and(|scheme| *scheme != Scheme::HTTP) {
+        return Err(proxy_error(proxy, "only plain HTTP proxies are supported"));
+    }
+    connect(uri.host().unwrap_or_default().trim_matches(['[', ']']), uri.port_u16().unwrap_or(80)).await
+}
+
+fn proxy_error(proxy: &Intercept, why: &str) -> io::Error {
+    io::Error::other(format!("the proxy {}: {why}", proxy.uri().host().unwrap_or_default()))
+}
+
 /// Connects through a proxy, which learns only the host and the port.
 async fn connect_via_proxy(proxy: &Intercept, host: &str, port: u16) -> io::Result<TcpStream> {
-    let uri = proxy.uri();
-    let broken = |why: &str| io::Error::other(format!("the proxy {}: {why}", uri.host().unwrap_or_default()));
-    if uri.scheme().is_some_and(|scheme| *scheme != Scheme::HTTP) {
-        return Err(broken("only plain HTTP proxies are supported"));
-    }
-    let at = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-    let mut stream = connect(at, uri.port_u16().unwrap_or(80)).await?;
+    let broken = |why: &str| proxy_error(proxy, why);
+    let mut stream = connect_to_proxy(proxy).await?;
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     let mut request = format!("CONNECT {host}:{port} HTTP/1.1\r\nHost: {host}:{port}\r\n").into_bytes();
     if let Some(auth) = proxy.basic_auth() {
