@@ -17,7 +17,8 @@ use std::sync::Arc;
 
 /// Range for published ports that users did not choose.
 pub const DYNAMIC_PORTS: RangeInclusive<u16> = 30_000..=32_767;
-/// The lowest virtual network identifier (VNI); lower ones are left to other users of the same underlay.
+/// The lowest virtual network identifier (VNI); lower ones are left to other users of the same underlay, and to
+/// the overlay's node-local network.
 pub const VNI_MIN: u32 = 4_096;
 /// The highest VNI: the field has 24 bits.
 pub const VNI_MAX: u32 = 0x00ff_ffff;

@@ -21,5 +21,6 @@ mod view;
 
 pub use handover::Sockets;
 pub use overlay::{
-    AttachRequest, Config, Error, Event, Overlay, PendingAttachment, Problem, ProblemKind, Status,
+    AttachRequest, Config, Error, Event, LocalSandbox, Overlay, PendingAttachment, Problem, ProblemKind,
+    Status,
 };

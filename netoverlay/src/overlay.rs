@@ -20,6 +20,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+pub use self::local::LocalSandbox;
 pub use self::problems::{Problem, ProblemKind};
 use self::{
     networks::Networks,
@@ -43,6 +44,7 @@ use crate::{
     view::View,
 };
 
+mod local;
 mod networks;
 mod problems;
 mod reconciler;
@@ -169,6 +171,7 @@ type Reply<T> = oneshot::Sender<Result<T, Error>>;
 enum Call {
     Apply(Table, Reply<()>),
     Join(AttachRequest, Reply<PendingAttachment>),
+    JoinLocal(String, Reply<(PendingAttachment, Ipv4Addr)>),
     Resume(AttachRequest, Reply<PendingAttachment>),
     Detach(String, Reply<()>),
     Ended(Vec<(NetworkId, Ipv4Addr)>, Reply<()>),
@@ -204,6 +207,7 @@ impl fmt::Debug for Call {
         f.write_str(match self {
             Self::Apply(..) => "apply",
             Self::Join(..) => "join",
+            Self::JoinLocal(..) => "join local",
             Self::Resume(..) => "resume",
             Self::Detach(..) => "detach",
             Self::Ended(..) => "ended",

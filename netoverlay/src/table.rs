@@ -44,6 +44,8 @@ pub struct NetworkId(u32);
 impl NetworkId {
     /// The largest number a packet can carry.
     pub const MAX: u32 = 0x00ff_ffff;
+    /// Reserved for the node-local network. The managers allocate numbers from 4096.
+    pub const LOCAL: Self = Self(4095);
 
     /// `None` if `number` needs more than 24 bits.
     pub fn new(number: u32) -> Option<Self> {

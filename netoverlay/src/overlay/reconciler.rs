@@ -18,7 +18,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Call, Error, Event, Status, networks::Networks, sandbox_netns_path};
+use super::{Call, Error, Event, Status, local, networks::Networks, sandbox_netns_path};
 use crate::{
     decide::{
         balance,
@@ -107,6 +107,12 @@ pub(super) struct Inbox {
 
 impl Reconciler {
     pub async fn run(mut self, mut calls: mpsc::Receiver<Call>, mut inbox: Inbox) {
+        if let Err(error) = self.remove_local_leftovers().await {
+            tracing::warn!(
+                error = format_error_chain(&error),
+                "cannot remove the node-local network of an earlier daemon"
+            );
+        }
         let mut part = Supervised::new("networks");
         while part.run_catching_panic(self.listen(&mut calls, &mut inbox)).await {
             // Reconciliation completes any interrupted work.
@@ -162,6 +168,7 @@ impl Reconciler {
         match call {
             Call::Apply(table, reply) => drop(reply.send(self.apply(table).await)),
             Call::Join(attach, reply) => drop(reply.send(self.join(attach, false).await)),
+            Call::JoinLocal(name, reply) => drop(reply.send(self.join_local(name).await)),
             Call::Resume(attach, reply) => drop(reply.send(self.join(attach, true).await)),
             Call::Detach(sandbox, reply) => drop(reply.send(self.detach(&sandbox).await)),
             Call::Ended(addresses, reply) => {
@@ -538,7 +545,9 @@ fn backends(view: &View, address_nodes: &AddressNodes<'_>, node: &NodeId, networ
             affinity: service.client_affinity,
         })
     });
-    let policy = view.table.network(network).map(|network| Policy::new(&view.table, network));
+    let local = local::network(network);
+    let policy =
+        view.table.network(network).or(local.as_ref()).map(|network| Policy::new(&view.table, network));
     Backends {
         vips: vips.collect(),
         policy: policy.unwrap_or_default(),

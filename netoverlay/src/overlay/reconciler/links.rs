@@ -1,8 +1,8 @@
 //! Creates and removes the kernel's side of networks and sandboxes.
 
 use super::super::{
-    AttachRequest, Error, NETWORKS_DIR, PendingAttachment, SANDBOXES_DIR, file_names, network_netns_path,
-    sandbox_netns_path,
+    AttachRequest, Error, NETWORKS_DIR, PendingAttachment, SANDBOXES_DIR, file_names, local,
+    network_netns_path, sandbox_netns_path,
 };
 use super::{AttachedSandbox, FIREWALL_CLEANUP_TIMEOUT, FIREWALL_TIMEOUT, Reconciler};
 use crate::{
@@ -16,7 +16,8 @@ impl Reconciler {
     pub(super) async fn ensure_network(&mut self, id: NetworkId) -> Result<Arc<network::Network>, Error> {
         let (spec, internal) = {
             let view = self.view.borrow();
-            let network = view.table.network(id).ok_or(Error::UnknownNetwork(id))?;
+            let local = local::network(id);
+            let network = view.table.network(id).or(local.as_ref()).ok_or(Error::UnknownNetwork(id))?;
             let spec = Spec {
                 netns_path: network_netns_path(&self.run_dir, id),
                 subnet: network.subnet,
@@ -148,6 +149,33 @@ impl Reconciler {
         });
         self.sandboxes.insert(name, AttachedSandbox { networks, dns, dns_startup: opening });
         Ok(PendingAttachment { netns: pin, dns_ready: served })
+    }
+
+    /// Attaches a sandbox to the node-local network, at its first free address.
+    pub(super) async fn join_local(
+        &mut self,
+        sandbox: String,
+    ) -> Result<(PendingAttachment, Ipv4Addr), Error> {
+        let taken: BTreeSet<_> = self.sandboxes.values().flat_map(|attached| &attached.networks).collect();
+        let free = local::addresses().find(|address| !taken.contains(&(NetworkId::LOCAL, *address)));
+        let address = free.ok_or_else(|| Error::Io {
+            what: "find a free address on the node-local network".into(),
+            source: io::ErrorKind::AddrInUse.into(),
+        })?;
+        let attach =
+            AttachRequest { sandbox, networks: vec![(NetworkId::LOCAL, address)], upstreams: Vec::new() };
+        Ok((self.join(attach, false).await?, address))
+    }
+
+    pub(super) async fn remove_local_leftovers(&mut self) -> Result<(), Error> {
+        let names = file_names(&self.run_dir.join(SANDBOXES_DIR)).unwrap_or_default();
+        for name in names.iter().filter(|name| name.starts_with(local::SANDBOX_PREFIX)) {
+            self.remove_sandbox(name).await?;
+        }
+        if self.pinned_networks().contains(&NetworkId::LOCAL) {
+            self.remove_network(NetworkId::LOCAL).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn detach(&mut self, name: &str) -> Result<(), Error> {

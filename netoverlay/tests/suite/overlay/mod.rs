@@ -3,6 +3,7 @@
 mod addresses;
 mod firewalls;
 mod gateways;
+mod local;
 mod persistence;
 mod published;
 mod unresponsive;
