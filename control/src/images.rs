@@ -11,6 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The default registry, for image names without one.
 pub const DOCKER_HUB: &str = "docker.io";
 
+/// The service label with the ID of the node that built the service's image.
+pub const BUILT_ON_LABEL: &str = "rswarm.built-on";
+
 /// The registry in an image's name: `nginx` is on [`DOCKER_HUB`].
 pub fn registry_host(image: &str) -> &str {
     match image.split_once('/') {
@@ -171,7 +174,8 @@ pub fn retained_images(state: &State) -> Vec<RetainedImage> {
     images.sort_by_key(|entry| std::cmp::Reverse(entry.last_requested_at));
     let mut names = BTreeSet::new();
     for entry in &mut images {
-        entry.is_newest = entry.last_requested_at.is_some() && names.insert(entry.name.clone());
+        let name = entry.name.split_once('@').map_or(entry.name.as_str(), |(name, _)| name);
+        entry.is_newest = entry.last_requested_at.is_some() && names.insert(name.to_owned());
     }
     images
 }

@@ -105,6 +105,10 @@ pub struct Config {
     pub egress_target: EgressTarget,
     /// The disk usage thresholds at which images are garbage collected and the node stops getting new tasks.
     pub disk_thresholds: Thresholds,
+    /// The size budget of the build cache. If `None`, it depends on the disk.
+    pub build_cache_bytes_max: Option<u64>,
+    /// The default memory limit of a build step.
+    pub build_memory_bytes: u64,
     /// Warnings about keys in the file that have no effect any more.
     pub obsolete_key_warnings: Vec<String>,
 }
@@ -165,6 +169,9 @@ impl Config {
                 pressure: validate_percent("disk-pressure-threshold", file.disk_pressure_threshold)
                     .with_context(unusable)?,
             },
+            build_cache_bytes_max: parse_size("build-cache-size", file.build_cache_size)
+                .with_context(unusable)?,
+            build_memory_bytes: build_memory_bytes(file.build_memory).with_context(unusable)?,
             obsolete_key_warnings: obsolete_keys
                 .iter()
                 .flatten()
@@ -178,6 +185,18 @@ impl Config {
 fn egress_target(configured: Option<String>) -> Result<EgressTarget> {
     let text = std::env::var("RSWARM_EGRESS_TARGET").ok().or(configured).unwrap_or_default();
     text.parse().context("egress-target")
+}
+
+fn parse_size(key: &str, text: Option<String>) -> Result<Option<u64>> {
+    let bytes = text.map(|text| rswarm_formats::short::parse_bytes(&text)).transpose();
+    bytes.map_err(|error| anyhow::anyhow!("{key}: {error}"))
+}
+
+fn build_memory_bytes(configured: Option<String>) -> Result<u64> {
+    let default = || (crate::machine::memory_bytes() / 2).max(512 << 20);
+    let bytes = parse_size("build-memory", configured)?.unwrap_or_else(default);
+    anyhow::ensure!(bytes >= 6 << 20, "build-memory must be at least 6m");
+    Ok(bytes)
 }
 
 fn validate_percent(key: &str, value: Option<u8>) -> Result<Option<u8>> {
@@ -385,6 +404,9 @@ mod tests {
         assert!(
             config("disk-pressure-threshold = 0").is_err() && config("image-gc-threshold = 101").is_err()
         );
+        let builds = config("build-cache-size = '1g'\nbuild-memory = '64m'").unwrap();
+        assert_eq!((builds.build_cache_bytes_max, builds.build_memory_bytes), (Some(1 << 30), 64 << 20));
+        assert!(config("build-memory = '0'").is_err() && config("build-cache-size = 'big'").is_err());
         let good = config("labels = [\"rack=r1\", \"fast\"]\ngeneric-resources = [\"gpu=2\", \"nic=eth1\"]")
             .unwrap();
         assert_eq!(good.labels["rack"], "r1");

@@ -79,12 +79,14 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
     let uploads = rswarm_containers::upload::Store::open(config.state_dir.join("uploads"))
         .with_context(|| format!("cannot open the uploads in {}", config.state_dir.display()))?;
     let executor = open_executor(&config, "/sys/fs/cgroup").await?;
+    let builder = crate::builds::open(&config, &executor, &images).await?;
     let (task_sockets, from_containers) = TaskSockets::new(sockets);
     let activity = Arc::<crate::activity::EventLog>::default();
     let observer = activity.clone();
     volumes.set_observer(move |name, exists| observer.record_volume_event(name, exists));
     let host_services = HostServices {
         activity,
+        builder,
         config: config.clone(),
         executor: Arc::new(executor),
         images: Arc::new(images),
@@ -106,6 +108,7 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
     let control = api::control::Control::new(Arc::new(move || owner.member().ok()));
     let owner = daemon.clone();
     let manager = Arc::new(move || owner.member().ok().and_then(|member| member.manager()));
+    let stop_builds = stop.child_token();
     let router = Server::builder()
         .initial_stream_window_size(windows::LOCAL_STREAM_BYTES)
         .initial_connection_window_size(windows::CONNECTION_BYTES)
@@ -114,6 +117,7 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
         .add_service(pb::tasks_server::TasksServer::new(control.clone()))
         .add_service(pb::insight_server::InsightServer::new(control.clone()))
         .add_service(pb::event_log_server::EventLogServer::new(control.clone()))
+        .add_service(api::builds::server(daemon.clone(), stop_builds.clone()))
         .add_service(api::registries::server(&daemon.host_services, manager))
         .add_service(pb::containers_server::ContainersServer::new(api::containers::ContainersService::new(
             daemon.clone(),
@@ -130,6 +134,11 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
 
     let why = stop_signal.await;
     systemd::notify("STOPPING=1");
+    stop_builds.cancel();
+    // The next daemon removes what is left.
+    let _ =
+        tokio::time::timeout(SHUTDOWN_TIMEOUT, crate::builds::stop(&config, &daemon.host_services.executor))
+            .await;
     let is_shutdown = match &service {
         Some(service) => service.is_system_stopping().await,
         None => false,

@@ -3,6 +3,7 @@
 use crate::activity::EventLog;
 use crate::config::Config;
 use crate::task_sockets::TaskSockets;
+use rswarm_builder::Builder;
 use rswarm_containers::executor::Executor;
 use rswarm_containers::image::{RegistrySettings, Store};
 use rswarm_containers::upload;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 #[allow(missing_docs, reason = "the names and types are self-explanatory")]
 pub struct HostServices {
     pub activity: Arc<EventLog>,
+    pub builder: Builder,
     pub config: Arc<Config>,
     pub executor: Arc<Executor>,
     pub images: Arc<Store>,

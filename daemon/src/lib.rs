@@ -7,6 +7,7 @@ pub mod agent;
 pub mod api;
 mod background;
 pub mod blobs;
+mod builds;
 mod clock;
 pub mod config;
 pub mod daemon;

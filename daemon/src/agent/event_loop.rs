@@ -72,6 +72,7 @@ impl AgentLoop {
 
     pub(super) fn handle_event(&mut self, event: executor::Event) {
         let (container, seen) = match event {
+            executor::Event::Exited { id, .. } if rswarm_builder::is_step(&id) => return,
             executor::Event::Started { id, pid } => {
                 let Ok(container) = self.runner.executor.inspect(&id) else { return };
                 (id, start_observation(&container, pid))

@@ -32,13 +32,13 @@ mod usage;
 mod volume_reports;
 mod volumes;
 
-use crate::activity::EventLog;
 use crate::gateway::{self, GatewayReconciler};
 use crate::host::HostServices;
 use crate::identity::tls::Credentials;
 use crate::identity::{Identity, ManagerAddr, ca};
 use crate::rpc::dial::Dialer;
 use health_log::HealthLogs;
+pub use profile::embedded_dns_config;
 pub use task_runner::image_lease_holder;
 
 use crate::uploads::Fetcher;
@@ -139,7 +139,7 @@ pub struct AgentConfig {
 
 /// A running agent.
 pub struct Agent {
-    event_log: Arc<EventLog>,
+    host_services: HostServices,
     health_logs: HealthLogs,
     managers: Arc<Mutex<KnownManagers>>,
     reconnect_signal: Arc<Notify>,
@@ -344,7 +344,7 @@ impl Agent {
             stop,
         ));
         Ok(Self {
-            event_log: host_services.activity.clone(),
+            host_services: host_services.clone(),
             health_logs,
             managers,
             reconnect_signal: reconnect,
@@ -490,12 +490,10 @@ impl Agent {
         let (images, volumes) = (self.images.clone(), self.volumes.clone());
         let usage_collector = UsageCollector::new(executor, images, volumes, history, self.run_dir.clone());
         NodeApi::new(
-            self.executor.clone(),
-            self.images.clone(),
+            self.host_services.clone(),
             self.overlay.clone(),
             usage_collector,
             self.node_volumes.clone(),
-            self.event_log.clone(),
         )
     }
 

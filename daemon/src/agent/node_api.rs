@@ -4,12 +4,11 @@
 use super::usage::UsageCollector;
 use super::volumes::{self, NodeVolumes};
 use super::{copy, enter, set_volumes, task_runner};
-use crate::activity::EventLog;
+use crate::host::HostServices;
 use crate::rpc::{Reply, Stream, stream_from_channel};
 use rswarm_containers::executor::{
     Error as ExecutorError, Executor, LogQuery, LogStream, NetworkTraffic, Usage,
 };
-use rswarm_containers::image::Store;
 use rswarm_containers::rfc3339::{format_millis, parse_nanos};
 use rswarm_containers::wall_clock;
 use rswarm_control::ids::TaskId;
@@ -20,19 +19,16 @@ use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::StreamKind;
 use rswarm_proto::v1::task_action_request::What;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 /// The gRPC service `Agent`.
 pub struct NodeApi {
-    executor: Arc<Executor>,
-    images: Arc<Store>,
+    host: HostServices,
     overlay: Overlay,
     usage_collector: UsageCollector,
     node_volumes: NodeVolumes,
-    event_log: Arc<EventLog>,
 }
 
 /// Overlay peer probing: probes per round, number of rounds, and reply timeout. A single reply completes all pending
@@ -48,16 +44,14 @@ const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
 const QUEUE_CAPACITY: usize = 16;
 
 impl NodeApi {
-    /// Serves the containers of this executor, this overlay and these images, and reports their resource usage.
+    /// Serves the containers and images of this host, and reports their resource usage.
     pub fn new(
-        executor: Arc<Executor>,
-        images: Arc<Store>,
+        host: HostServices,
         overlay: Overlay,
         usage_collector: UsageCollector,
         copies: NodeVolumes,
-        activity: Arc<EventLog>,
     ) -> Self {
-        Self { executor, images, overlay, usage_collector, node_volumes: copies, event_log: activity }
+        Self { host, overlay, usage_collector, node_volumes: copies }
     }
 }
 
@@ -81,12 +75,13 @@ impl pb::agent_server::Agent for NodeApi {
             until: (request.until_ms > 0).then(|| format_millis(request.until_ms)),
             ..LogQuery::default()
         };
-        let mut logs = self.executor.logs(&container_id_for_task(&request.task_id)?, query).map_err(
-            |error| match error {
-                ExecutorError::Unreadable { .. } => Status::failed_precondition(error.to_string()),
-                _ => Status::not_found(error.to_string()),
-            },
-        )?;
+        let mut logs =
+            self.host.executor.logs(&container_id_for_task(&request.task_id)?, query).map_err(|error| {
+                match error {
+                    ExecutorError::Unreadable { .. } => Status::failed_precondition(error.to_string()),
+                    _ => Status::not_found(error.to_string()),
+                }
+            })?;
         let (sender, receiver) = mpsc::channel(256);
         crate::background::spawn(async move {
             let over = sleep_past_deadline(request.until_ms);
@@ -119,11 +114,11 @@ impl pb::agent_server::Agent for NodeApi {
         };
         let id = container_id_for_task(&open.task)?;
         let (sink, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        let executor = self.executor.clone();
+        let executor = self.host.executor.clone();
         match open.stream_kind {
             Some(StreamKind::Exec(options)) => crate::background::spawn(enter::exec(
                 executor,
-                self.event_log.clone(),
+                self.host.activity.clone(),
                 id,
                 options,
                 input,
@@ -165,30 +160,41 @@ impl pb::agent_server::Agent for NodeApi {
                 ));
             }
             What::Unspecified => return Err(Status::invalid_argument("no operation specified")),
-            What::Pause => self.executor.pause(&id).await.map_err(to_status)?,
-            What::Unpause => self.executor.unpause(&id).await.map_err(to_status)?,
+            What::Pause => self.host.executor.pause(&id).await.map_err(to_status)?,
+            What::Unpause => self.host.executor.unpause(&id).await.map_err(to_status)?,
             What::Top => {
-                let processes = self.executor.processes(&id).await.map_err(to_status)?;
+                let processes = self.host.executor.processes(&id).await.map_err(to_status)?;
                 response.processes = processes.into_iter().map(process_to_proto).collect();
             }
-            What::Kill => kill(&self.executor, &id, query.signal).await?,
+            What::Kill => kill(&self.host.executor, &id, query.signal).await?,
             What::Stop => {
                 let grace = query.grace_ns.map_or(DEFAULT_STOP_GRACE, Duration::from_nanos);
-                self.executor.stop(&id, grace).await.map_err(to_status)?;
+                self.host.executor.stop(&id, grace).await.map_err(to_status)?;
+            }
+            What::Commit => {
+                // An older leader drops the options when it forwards the request.
+                let options = query.commit.ok_or_else(|| {
+                    Status::unimplemented(
+                        "the leader's version of rswarm cannot commit tasks: upgrade the managers",
+                    )
+                })?;
+                let image = crate::builds::commit(self.host.clone(), id.clone(), options).await;
+                response.image =
+                    Some(image.map_err(|error| Status::failed_precondition(format!("{error:#}")))?);
             }
             What::Stats => {
-                response.usage = Some(read_task_usage(&self.executor, &id).await.map_err(to_status)?)
+                response.usage = Some(read_task_usage(&self.host.executor, &id).await.map_err(to_status)?)
             }
         }
         let record = |action, attributes: &[(&str, &str)]| {
-            self.event_log.record_container_event(&self.executor, &id, action, attributes)
+            self.host.activity.record_container_event(&self.host.executor, &id, action, attributes)
         };
         match what {
             What::Pause => record("pause", &[]),
             What::Unpause => record("unpause", &[]),
             What::Stop => record("stop", &[]),
             What::Kill => record("kill", &[("signal", &query.signal.to_string())]),
-            What::Unspecified | What::Top | What::Stats => {}
+            What::Unspecified | What::Top | What::Stats | What::Commit => {}
         }
         Ok(Response::new(response))
     }
@@ -251,7 +257,7 @@ impl pb::agent_server::Agent for NodeApi {
     }
 
     async fn find_image(&self, request: Request<pb::FindImageRequest>) -> Reply<pb::FindImageResponse> {
-        let (images, name) = (self.images.clone(), request.into_inner().name);
+        let (images, name) = (self.host.images.clone(), request.into_inner().name);
         let found = crate::background::spawn_blocking(move || images.find_stored_image(&name)).await;
         let found = found.map_err(|_| Status::internal("the image store panicked"))?;
         let response = found.map(|known| pb::FindImageResponse {
@@ -284,7 +290,7 @@ impl pb::agent_server::Agent for NodeApi {
         &self,
         request: Request<pb::RemoveVolumesRequest>,
     ) -> Reply<pb::RemoveVolumesResponse> {
-        let (executor, volumes) = (self.executor.clone(), self.usage_collector.volumes());
+        let (executor, volumes) = (self.host.executor.clone(), self.usage_collector.volumes());
         let request = request.into_inner();
         let removed =
             crate::background::spawn_blocking(move || set_volumes::remove(&executor, &volumes, &request))

@@ -41,6 +41,13 @@ pub fn apply(profile: &RuntimeOptions, node: IpAddr, resolv_conf: &str, request:
     request.log_options = log_options(&profile.log);
 }
 
+/// The DNS settings of a container that has none of its own, on a node with this `/etc/resolv.conf`.
+pub fn embedded_dns_config(resolv_conf: &str) -> DnsConfig {
+    let mut dns = DnsConfig { servers: vec![EMBEDDED_DNS_ADDR], ..DnsConfig::default() };
+    inherit_dns(&mut dns, resolv_conf);
+    dns
+}
+
 /// Gives a container the node's search domains and options, unless it has its own, as Docker does.
 fn inherit_dns(dns: &mut DnsConfig, resolv_conf: &str) {
     let mut node = DnsConfig::default();
@@ -127,6 +134,7 @@ pub fn resource_limits(resources: &TaskResources) -> Result<Limits> {
     });
     Ok(Limits {
         nano_cpus: some(limits.nano_cpus),
+        cpu_weight: None,
         memory_bytes: some(limits.memory_bytes),
         pids: some(
             bounds

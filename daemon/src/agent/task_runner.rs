@@ -599,6 +599,19 @@ mod tests {
         super::command(&spec, &config).unwrap().join(" ")
     }
 
+    /// The worker removes every task that it was not assigned, and the builder every step that it finds at startup.
+    #[test]
+    fn build_steps_and_tasks_never_claim_each_others_containers_or_leases() {
+        use rswarm_builder::is_step;
+        for step in (0..32).map(|length| format!("build-{}", "0".repeat(length))) {
+            assert!(is_step(&step) && parse_task_id(&step).is_none(), "{step}");
+            assert!(!is_step(&image_lease_holder(&step)));
+        }
+        for task in [0, u64::MAX].map(|number| container_id(TaskId(number))) {
+            assert!(!is_step(&task) && !is_step(&image_lease_holder(&task)));
+        }
+    }
+
     #[test]
     fn command_and_arguments_replace_the_images_as_in_docker() {
         assert_eq!(joined(&[], &[]), "/run serve");

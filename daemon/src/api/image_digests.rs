@@ -9,11 +9,12 @@ use crate::rpc::dial::Purpose;
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use futures_util::stream::FuturesUnordered;
-use rswarm_containers::image::{NotFound, Reference, ResolvedImage, StoredImage, is_builtin};
+use rswarm_containers::image::{Digest, NotFound, Reference, ResolvedImage, StoredImage, is_builtin};
 use rswarm_control::images::{
     ImageChoice, LocalImage, PinnedImage, RegistryResponse, UnresolvedImage, resolve_image,
 };
 use rswarm_control::model::{ContainerSpec, Node, NodeStatus, Platform, Role, ServiceSpec};
+use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_client::AgentClient;
 use rswarm_proto::v1::registries_client::RegistriesClient;
@@ -79,8 +80,15 @@ impl Control {
                 Err(_) if was_unknown => continue,
                 Err(error) => return Err(tonic::Status::invalid_argument(error.to_string())),
             };
-            // A client that pins the digest itself, as Docker clients do, also sets the platforms.
             if reference.digest().is_some() {
+                // Docker clients set the platforms when they pin a digest.
+                if index == 0 && task.placement.platforms.is_empty() && spec.spelling.is_none() {
+                    platforms = match before.filter(|_| same.is_some()) {
+                        // Learning the platform later must not update the service.
+                        Some(before) => Some(before.task.placement.platforms.clone()),
+                        None => self.find_platforms(origin_node, &container.image).await,
+                    };
+                }
                 continue;
             }
             platforms = platforms.or(Some(Vec::new()));
@@ -138,6 +146,26 @@ impl Control {
                 pb::LookUpResponse { why, ..Default::default() }
             }
         })
+    }
+
+    /// The digest that a user has given this name on another manager. Ties are broken by hostname.
+    pub(super) async fn find_on_other_managers(&self, state: &State, name: &Reference) -> Option<Digest> {
+        let (own_id, name) = ((self.local_node_id)(), name.to_string());
+        let mut lookups = Vec::new();
+        for manager in state.nodes().filter(|node| is_ready_manager(node) && node.id.to_string() != own_id) {
+            lookups.push(self.find_local_image(&own_id, manager, &name));
+        }
+        let found = join_all(lookups).await.into_iter().flatten().filter(|local| local.by_hand);
+        found.min_by(|a, b| a.manager.cmp(&b.manager))?.image.digest.parse().ok()
+    }
+
+    /// The platforms of an image that the originating manager has, for example because it was built there.
+    async fn find_platforms(&self, origin_node: &str, name: &str) -> Option<Vec<Platform>> {
+        let manager = self.cluster().ok()?.state().node(origin_node.parse().ok()?)?.clone();
+        if !is_ready_manager(&manager) {
+            return None;
+        }
+        Some(self.find_local_image(origin_node, &manager, name).await?.image.platforms)
     }
 
     async fn choose_image(

@@ -233,7 +233,7 @@ pub fn push(host_services: &HostServices, request: &pb::PushImageRequest) -> Res
 }
 
 /// The registry settings, with the request's credentials if it has any.
-fn registry_settings(
+pub(super) fn registry_settings(
     host_services: &HostServices,
     reference: &Reference,
     credentials: &[u8],

@@ -28,6 +28,7 @@ pub(super) fn with_local_reports(state: Arc<State>, member: &Member) -> Arc<Stat
 /// worker that has not heard from a leader since its daemon started.
 pub(super) fn summarize_local_tasks(member: &Member) -> pb::LocalTasks {
     let containers = member.host_services().executor.list().into_iter();
+    let containers = containers.filter(|one| !rswarm_builder::is_step(&one.id));
     let running: BTreeSet<String> =
         containers.filter(|one| matches!(one.state, ContainerState::Running(_))).map(|one| one.id).collect();
     let wanted: Vec<_> = match member.manager() {

@@ -2,6 +2,7 @@
 //! `rpc::access`. Validation rules are in `control::admission`, where they can be tested without a server.
 
 mod backup;
+pub mod builds;
 mod certificates;
 mod cluster_volumes;
 pub mod containers;

@@ -14,7 +14,7 @@ use rswarm_proto::v1::enter_open::StreamKind;
 use rswarm_proto::v1::task_action_request::What;
 use std::sync::Arc;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 /// A task, and a connection to its node.
 struct TaskConnection {
@@ -49,7 +49,7 @@ impl Control {
 impl TaskConnection {
     /// Adds the node's name to a connection error. Errors returned by the node itself are left unchanged.
     fn with_node_name(&self, status: Status) -> Status {
-        if status.code() != tonic::Code::Unavailable {
+        if status.code() != Code::Unavailable {
             return status;
         }
         Status::unavailable(format!("node {} is unreachable: {}", self.node_name, status.message()))
@@ -79,14 +79,29 @@ impl pb::tasks_server::Tasks for Control {
 
     async fn ask(&self, request: Request<pb::TaskActionRequest>) -> Reply<pb::TaskActionResponse> {
         let query = request.into_inner();
-        let mut found = self.task_on_node(&query.task, false).await?;
+        let is_commit = query.what() == What::Commit;
+        let mut found = self.task_on_node(&query.task, is_commit).await?;
         let mut query = pb::TaskActionRequest { task: found.task.id.to_string(), ..query };
         if query.what() == What::Stop && query.grace_ns.is_none() {
             let container = found.task.spec.containers.first();
             query.grace_ns = container.map(|of| u64::try_from(of.stop_grace.as_nanos()).unwrap_or(u64::MAX));
         }
-        let response =
-            found.agent.ask(query).await.map_err(|status| found.with_node_name(status))?.into_inner();
+        if is_commit {
+            query.commit.get_or_insert_default();
+        }
+        let response = match found.agent.ask(query).await {
+            Ok(response) => response.into_inner(),
+            // The oldest nodes treat an unknown operation as a missing one.
+            Err(status)
+                if is_commit && matches!(status.code(), Code::Unimplemented | Code::InvalidArgument) =>
+            {
+                return Err(Status::unimplemented(format!(
+                    "node {} runs a version of rswarm that cannot commit tasks: upgrade it",
+                    found.node_name
+                )));
+            }
+            Err(status) => return Err(found.with_node_name(status)),
+        };
         let (task_name, node_name) = (found.task.name(), found.node_name);
         Ok(Response::new(pb::TaskActionResponse { task_name, node_name, ..response }))
     }

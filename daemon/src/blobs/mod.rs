@@ -8,7 +8,8 @@ mod serve;
 use crate::identity::ManagerAddr;
 use crate::rpc::dial::{Dialer, Purpose};
 use futures_util::StreamExt as _;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 pub use replicate::ImageReplicator;
 use rswarm_containers::image::{BlobPeers, ChunkStream, Digest, DownloadPermit};
 use rswarm_control::ids::NodeId;
@@ -30,6 +31,8 @@ const MANAGERS_MAX: usize = 3;
 const FAILED_MANAGER_COOLDOWN: Duration = Duration::from_secs(10);
 /// How long a node may take to report whether it has a blob.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the other nodes may still take once one has the blob, so that an unresponsive node delays no download.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(50);
 /// The maximum number of nodes from which a blob is requested.
 const HOLDERS_MAX: usize = 3;
 
@@ -65,7 +68,10 @@ impl PeerNodes {
             let has = response.into_inner().digests.iter().any(|had| had == digest.as_str());
             has.then_some((source.node, source.addr))
         });
-        let mut holders: Vec<_> = join_all(requested).await.into_iter().flatten().collect();
+        let mut found = requested.collect::<FuturesUnordered<_>>().filter_map(std::future::ready).boxed();
+        let Some(first) = found.next().await else { return Vec::new() };
+        let mut holders: Vec<_> = found.take_until(tokio::time::sleep(STRAGGLER_TIMEOUT)).collect().await;
+        holders.push(first);
         // Sorted differently on each node, to spread the load.
         holders.sort_by_cached_key(|(node, _)| {
             rendezvous_rank(digest, &format!("{} {node}", self.local_node_id))

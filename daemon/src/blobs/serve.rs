@@ -7,7 +7,8 @@ use crate::rpc::{Reply, Stream, access, stream_from_channel};
 use bytes::Bytes;
 use rswarm_containers::image::{BlobProgress, Digest, IncomingBlob, Store};
 use rswarm_control::ids::NodeId;
-use rswarm_control::model::NodeStatus;
+use rswarm_control::images::BUILT_ON_LABEL;
+use rswarm_control::model::{NodeStatus, Role};
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::blob_turn::What;
@@ -253,8 +254,14 @@ fn blob_sources(
     let ready = state.nodes().filter(|node| node.status == NodeStatus::Ready);
     let mut others: Vec<_> = ready.filter(|node| node.id != me && !except.contains(&node.id)).collect();
     if others.len() > CANDIDATES_MAX {
-        // A different selection for each blob, so that no node is asked for all blobs.
-        others.sort_by_cached_key(|node| super::rendezvous_rank(digest, &node.id.to_string()));
+        // A manager or a node that builds images may have the only copy. The rest of the selection differs for each
+        // blob, so that no other node is asked for all blobs.
+        let labels = state.services().filter_map(|service| service.desired_spec().labels.get(BUILT_ON_LABEL));
+        let builders: BTreeSet<NodeId> = labels.filter_map(|node| node.parse().ok()).collect();
+        others.sort_by_cached_key(|node| {
+            let is_likely = node.role == Role::Manager || builders.contains(&node.id);
+            (!is_likely, super::rendezvous_rank(digest, &node.id.to_string()))
+        });
         others.truncate(CANDIDATES_MAX);
     }
     let places = others.into_iter().map(|node| place(node.id, &node.addr)).collect();

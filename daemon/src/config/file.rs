@@ -85,6 +85,10 @@ table! {
         image_gc_threshold: Option<u8> = "85 percent",
         /// Disk usage, in percent, at which the node gets no new tasks. 100 turns this off.
         disk_pressure_threshold: Option<u8> = "95 percent, unless 5 GiB are still free",
+        /// Size budget of the build cache, such as `"10g"`. The least recently used records are removed first.
+        build_cache_size: Option<String> = "a tenth of the disk, at most 20 GiB",
+        /// Memory limit of each `RUN` step of a build that sets none, such as `"2g"`.
+        build_memory: Option<String> = "half of the machine's memory, at least 512 MiB",
         /// Target of the probe that checks outbound connections from containers: `HOST:PORT`, or `none` to send
         /// nothing. `RSWARM_EGRESS_TARGET` overrides it.
         egress_target: Option<String> = "the host's DNS server, or else another node",

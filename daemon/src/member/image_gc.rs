@@ -1,5 +1,6 @@
 //! Image garbage collection: removes unused images when the disk fills up. An image is removed only if it can be pulled
 //! again and no service or rollback needs it. If no manager can list the needed images, nothing is removed.
+//! The build cache is pruned first, which needs no manager.
 
 use super::Member;
 use crate::agent::image_lease_holder;
@@ -38,11 +39,12 @@ pub async fn run(member: Arc<Member>) {
             if unfitting.is_none() && (Instant::now() < next_pass || !needs_gc(&member, false).await) {
                 continue;
             }
+            let pruned = prune_build_cache(&member, unfitting.is_some()).await;
             let removed = collect(&member, unfitting.is_some()).await.unwrap_or_else(|error| {
                 tracing::warn!("cannot remove unused images: {error:#}");
                 0
             });
-            if let Some(image) = unfitting.filter(|_| removed == 0) {
+            if let Some(image) = unfitting.filter(|_| pruned + removed == 0) {
                 member.set_conditions(
                     "images",
                     vec![disk::image_disk_full_condition(&image.familiar_string())],
@@ -62,6 +64,26 @@ async fn needs_gc(member: &Member, is_collecting: bool) -> bool {
     let directory = host.images.directory().to_owned();
     let usage = spawn_blocking(move || disk::disk_usage(&directory)).await.ok().flatten();
     usage.is_some_and(|usage| host.config.disk_thresholds.needs_gc(usage, is_collecting))
+}
+
+/// Halves the build cache until disk usage is below the threshold, or clears it if a pull has run out of space.
+/// Returns how many records were removed.
+async fn prune_build_cache(member: &Member, is_out_of_space: bool) -> usize {
+    let (host, mut removed) = (member.host_services(), 0);
+    while host.config.disk_thresholds.has_gc() && (is_out_of_space || needs_gc(member, true).await) {
+        let builder = host.builder.clone();
+        let halve = move || {
+            let keep_bytes = builder.list_cache().records.iter().map(|it| it.size_bytes).sum::<u64>() / 2;
+            builder
+                .prune_cache(&pb::PruneBuildCacheRequest { keep_bytes, ..Default::default() })
+                .records
+                .len()
+        };
+        let Ok(records @ 1..) = spawn_blocking(halve).await else { break };
+        tracing::info!(records, "pruned the build cache to free disk space");
+        removed += records;
+    }
+    removed
 }
 
 /// Removes images until disk usage is below the threshold, or all unused images if a pull has run out of space.

@@ -48,9 +48,10 @@ enum AllowedClients {
 }
 
 /// The allowed clients for each gRPC path. Paths that end in `*` cover a whole service.
-const ACCESS_RULES: [(&str, AllowedClients); 17] = [
+const ACCESS_RULES: [(&str, AllowedClients); 18] = [
     ("/rswarm.v1.Agent/*", AllowedClients::Manager),
     ("/rswarm.v1.Blobs/*", AllowedClients::Node),
+    ("/rswarm.v1.Builds/*", AllowedClients::Local),
     ("/rswarm.v1.Containers/*", AllowedClients::Local),
     ("/rswarm.v1.Control/*", AllowedClients::Operator),
     ("/rswarm.v1.Dispatcher/*", AllowedClients::Member),
@@ -282,6 +283,7 @@ mod tests {
         //                   local  manager worker removed nobody
         let table = [
             ("Agent/TaskLogs", [false, true, false, false, false]),
+            ("Builds/Build", [true, false, false, false, false]),
             ("Containers/Enter", [true, false, false, false, false]),
             ("Control/ListNodes", [true, true, false, false, false]),
             ("EventLog/Events", [true, true, false, false, false]),

@@ -188,6 +188,8 @@ mod tests {
             ("Containers/ListContainers", true),
             ("Control/CreateService", false),
             ("Control/GetJoinTokens", false),
+            ("Builds/Build", false),
+            ("Builds/ListCache", false),
             ("Containers/Enter", false),
             ("Local/SaveImages", false),
             ("Join/IssueCertificate", false),

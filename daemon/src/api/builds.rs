@@ -1,0 +1,85 @@
+//! The gRPC service `Builds`. Every node serves it to its local clients, with or without a cluster.
+
+mod node;
+
+use crate::membership::Daemon;
+use crate::rpc::{Reply, Stream, stream_from_channel};
+use node::BuildNode;
+use rswarm_builder::Builder;
+use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::build_output::Kind;
+use rswarm_proto::v1::builds_server::{Builds, BuildsServer};
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio_stream::StreamExt as _;
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status, Streaming};
+
+/// The gRPC service `Builds`.
+pub struct BuildService {
+    daemon: Arc<Daemon>,
+    stop: CancellationToken,
+}
+
+/// Creates the gRPC server. Its builds fail when `stop` is canceled.
+pub fn server(daemon: Arc<Daemon>, stop: CancellationToken) -> BuildsServer<BuildService> {
+    BuildsServer::new(BuildService { daemon, stop })
+}
+
+#[tonic::async_trait]
+impl Builds for BuildService {
+    type BuildStream = Stream<pb::BuildOutput>;
+
+    async fn build(&self, request: Request<Streaming<pb::BuildInput>>) -> Reply<Self::BuildStream> {
+        let (host, stop) = (self.daemon.host_services.clone(), self.stop.clone());
+        let input = Box::pin(request.into_inner().map_while(Result::ok));
+        let mut outputs = host.builder.build(Arc::new(BuildNode(self.daemon.clone())), input);
+        let (sender, receiver) = mpsc::channel(16);
+        crate::background::spawn(async move {
+            let relay = async {
+                while let Some(output) = outputs.recv().await {
+                    if let Some(Kind::Result(image)) = &output.kind {
+                        crate::builds::record_tags(&host.activity, image);
+                    }
+                    if sender.send(Ok(output)).await.is_err() {
+                        return;
+                    }
+                }
+            };
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => {}
+                () = sender.closed() => return,
+                () = relay => return,
+            }
+            // Cancels the build, even if the client is not reading.
+            drop(outputs);
+            let _ = sender
+                .send(Err(Status::aborted("the daemon is stopping: build again once it is back")))
+                .await;
+        });
+        Ok(Response::new(stream_from_channel(receiver)))
+    }
+
+    async fn list_cache(&self, _: Request<pb::ListBuildCacheRequest>) -> Reply<pb::BuildCacheRecords> {
+        self.with_cache(Builder::list_cache).await
+    }
+
+    async fn prune_cache(
+        &self,
+        request: Request<pb::PruneBuildCacheRequest>,
+    ) -> Reply<pb::BuildCacheRecords> {
+        self.with_cache(move |builder| builder.prune_cache(request.get_ref())).await
+    }
+}
+
+impl BuildService {
+    async fn with_cache(
+        &self,
+        work: impl FnOnce(&Builder) -> pb::BuildCacheRecords + Send + 'static,
+    ) -> Reply<pb::BuildCacheRecords> {
+        let builder = self.daemon.host_services.builder.clone();
+        let records = crate::background::spawn_blocking(move || work(&builder)).await;
+        records.map(Response::new).map_err(|_| Status::internal("the build cache panicked"))
+    }
+}

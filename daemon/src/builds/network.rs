@@ -1,0 +1,65 @@
+//! The network namespaces of build steps.
+
+use crate::agent::embedded_dns_config;
+use anyhow::{Context as _, Result};
+use rswarm_builder::StepNetwork;
+use rswarm_netoverlay::Overlay;
+use rswarm_netoverlay::device::netns::Netns;
+use rswarm_netoverlay::network::Sandbox;
+use std::path::{Path, PathBuf};
+
+/// The prefix of the namespaces without egress, in the run directory.
+const PIN_PREFIX: &str = "build-netns-";
+
+/// Creates a namespace on the overlay's node-local network.
+pub async fn create_egress_network(overlay: &Overlay) -> Result<StepNetwork> {
+    let sandbox = overlay.attach_local(&random_id()).await.context("cannot create the build's network")?;
+    let resolv_conf = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
+    Ok(StepNetwork {
+        namespace: sandbox.netns.clone(),
+        dns: embedded_dns_config(&resolv_conf),
+        addresses: vec![sandbox.address.into()],
+        guard: Box::new(sandbox),
+    })
+}
+
+/// Creates a namespace with only a loopback device, which needs no cluster.
+pub async fn create_loopback_network(run_dir: &Path) -> Result<StepNetwork> {
+    let name = format!("{PIN_PREFIX}{}", random_id());
+    let namespace = run_dir.join(&name);
+    let guard = Box::new(PinGuard { path: namespace.clone(), runtime: tokio::runtime::Handle::current() });
+    Sandbox::open_or_create(&name, &namespace).await.context("cannot create the build's network")?;
+    Ok(StepNetwork { namespace, dns: Default::default(), addresses: Vec::new(), guard })
+}
+
+/// Removes all namespaces without egress. The overlay removes the others.
+pub(super) async fn remove_leftovers(run_dir: &Path) {
+    let Ok(mut entries) = tokio::fs::read_dir(run_dir).await else { return };
+    while let Ok(Some(entry)) = entries.next_entry().await {
+        if entry.file_name().to_string_lossy().starts_with(PIN_PREFIX) {
+            remove_pin(&entry.path());
+        }
+    }
+}
+
+struct PinGuard {
+    path: PathBuf,
+    runtime: tokio::runtime::Handle,
+}
+
+impl Drop for PinGuard {
+    fn drop(&mut self) {
+        let path = std::mem::take(&mut self.path);
+        self.runtime.spawn_blocking(move || remove_pin(&path));
+    }
+}
+
+fn remove_pin(path: &Path) {
+    if let Err(error) = Netns::remove(path) {
+        tracing::warn!(%error, "cannot remove a build's network");
+    }
+}
+
+fn random_id() -> String {
+    format!("{:032x}", u128::from_be_bytes(rswarm_proto::secret::random_bytes()))
+}
