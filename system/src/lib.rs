@@ -1,5 +1,5 @@
-//! Files, archives, the clock and seccomp profiles of a Linux machine. Both the CLI and the daemon need these, and
-//! they involve no containers.
+//! Files, archives, the clock and seccomp profiles. Both the CLI and the daemon need these, and they involve no
+//! containers. The crate also compiles for macOS.
 
 pub mod files;
 pub mod manifest;

@@ -9,7 +9,6 @@ use std::os::unix::fs::FileExt;
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use nix::libc;
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 
@@ -29,7 +28,9 @@ pub fn now_ms() -> u64 {
 }
 
 /// Whether the kernel reports the clock as synchronized with a time server. For lab nodes, this is unknown.
+#[cfg(target_os = "linux")]
 pub fn is_synchronized() -> bool {
+    use nix::libc;
     if std::env::var_os(CLOCK_VARIABLE).is_some() {
         return false;
     }

@@ -1,7 +1,6 @@
 //! File ownership in a container with a user namespace: a range of host IDs is mapped to container IDs from 0.
 
 use super::invalid_input;
-use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
 use serde::{Deserialize, Serialize};
 use std::io;
 
@@ -33,12 +32,19 @@ impl IdRange {
 
     /// Makes this thread create files as the container's root user, while keeping its capabilities. The thread must
     /// exit afterward.
+    #[cfg(target_os = "linux")]
     pub(super) fn create_files_as_root(self) -> io::Result<()> {
+        use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
         setfsgid(Gid::from_raw(self.first));
         // Changing the id removes the file capabilities from the effective set; they are restored below.
         setfsuid(Uid::from_raw(self.first));
         let mut sets = rustix::thread::capabilities(None)?;
         sets.effective = sets.permitted;
         Ok(rustix::thread::set_capabilities(None, sets)?)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(super) fn create_files_as_root(self) -> io::Result<()> {
+        Err(super::needs_linux("mapping user IDs"))
     }
 }

@@ -1,15 +1,25 @@
 //! Copies files into and out of a root directory as a tar stream, for `cp`. Every path is resolved beneath the root's
 //! file descriptor, so that neither symlinks nor concurrent changes can escape the root.
 
+mod backend;
 mod ids;
+#[cfg(target_os = "linux")]
+mod linux;
 mod pack;
+#[cfg(any(test, not(target_os = "linux")))]
+mod posix;
 mod unpack;
 
 pub use ids::IdRange;
 pub use pack::{pack, pack_as};
 pub use unpack::{Target, unpack};
 
-use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use backend::Backend;
+#[cfg(target_os = "linux")]
+use linux::Linux as Native;
+#[cfg(not(target_os = "linux"))]
+use posix::Posix as Native;
+use rustix::fs::Mode;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -45,14 +55,12 @@ pub fn root() -> io::Result<Root> {
 
 /// Opens a directory as a base for resolving paths.
 pub fn open_directory(path: &Path) -> io::Result<OwnedFd> {
-    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    Ok(rustix::fs::open(path, flags, Mode::empty())?)
+    Ok(rustix::fs::open(path, Native::DIRECTORY_FLAGS, Mode::empty())?)
 }
 
-/// Opens the file or directory at `path` beneath the root. `flags` decide whether a final symlink is followed.
-fn find(root: &OwnedFd, path: &Path, flags: OFlags) -> rustix::io::Result<OwnedFd> {
-    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    openat2(root, path, OFlags::PATH | OFlags::CLOEXEC | flags, Mode::empty(), resolve)
+#[cfg(any(test, not(target_os = "linux")))]
+fn needs_linux(operation: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::Unsupported, format!("{operation} is only supported on Linux"))
 }
 
 fn invalid_input(why: impl Into<String>) -> io::Error {

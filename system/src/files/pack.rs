@@ -1,11 +1,10 @@
 //! Packs files of a root directory into an archive.
 
-use super::{DEPTH_MAX, IdRange, Root, find, invalid_input};
-use rustix::fs::{Dir, FileType, Mode, OFlags, Stat, fstat, openat, readlinkat};
+use super::{Backend, DEPTH_MAX, IdRange, Native, Root, invalid_input};
+use rustix::fs::{Dir, FileType, OFlags, Stat};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use tar::{Builder, EntryType, Header};
@@ -21,20 +20,30 @@ pub fn pack(root: &Root, path: &Path, follow: bool, out: impl Write) -> io::Resu
 
 /// Like [`pack`], but entry names start with `name`.
 pub fn pack_as(root: &Root, path: &Path, name: &Path, follow: bool, out: impl Write) -> io::Result<()> {
+    pack_with::<Native>(root, path, name, follow, out)
+}
+
+pub(super) fn pack_with<B: Backend>(
+    root: &Root,
+    path: &Path,
+    name: &Path,
+    follow: bool,
+    out: impl Write,
+) -> io::Result<()> {
     let flags = if follow { OFlags::empty() } else { OFlags::NOFOLLOW };
-    let found = find(&root.directory, path, flags).map_err(|error| {
+    let found = B::find(&root.directory, path, flags).map_err(|error| {
         let error = io::Error::from(error);
         io::Error::new(error.kind(), format!("{}: {error}", path.display()))
     })?;
     let mut builder = Builder::new(out);
-    pack_entry(&mut builder, &found, name, 0, root.ids)?;
+    pack_entry::<B>(&mut builder, &found, name, 0, root.ids)?;
     builder.finish()?;
     builder.get_mut().flush()
 }
 
-fn pack_entry(
+fn pack_entry<B: Backend>(
     builder: &mut Builder<impl Write>,
-    found: &OwnedFd,
+    found: &B::Handle,
     name: &Path,
     depth: usize,
     ids: Option<IdRange>,
@@ -42,24 +51,23 @@ fn pack_entry(
     if depth > DEPTH_MAX {
         return Err(invalid_input(format!("{} is deeper than {DEPTH_MAX} directories", name.display())));
     }
-    let stat = fstat(found)?;
+    let stat = B::stat(found)?;
     let mut header = build_header(&stat, ids);
     match FileType::from_raw_mode(stat.st_mode) {
         FileType::Directory => {
             header.set_entry_type(EntryType::Directory);
             builder.append_data(&mut header, name, io::empty())?;
-            let directory = reopen(found, OFlags::DIRECTORY)?;
+            let directory = B::open(found, OFlags::DIRECTORY)?;
             for listed in Dir::read_from(&directory)? {
                 let listed = listed?;
                 let inner = listed.file_name();
                 if matches!(inner.to_bytes(), b"." | b"..") {
                     continue;
                 }
-                let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                match openat(&directory, inner, flags, Mode::empty()) {
+                match B::find_entry(&directory, inner) {
                     Ok(child) => {
                         let name = name.join(std::ffi::OsStr::from_bytes(inner.to_bytes()));
-                        pack_entry(builder, &child, &name, depth + 1, ids)?;
+                        pack_entry::<B>(builder, &child, &name, depth + 1, ids)?;
                     }
                     // The file was removed after it was listed.
                     Err(Errno::NOENT) => {}
@@ -72,12 +80,12 @@ fn pack_entry(
             let size = u64::try_from(stat.st_size).unwrap_or(0);
             header.set_entry_type(EntryType::Regular);
             header.set_size(size);
-            let file = File::from(reopen(found, OFlags::empty())?);
+            let file = File::from(B::open(found, OFlags::empty())?);
             // The size is already in the header, so truncate a file that has grown and zero-pad a file that has shrunk.
             builder.append_data(&mut header, name, file.chain(io::repeat(0)).take(size))
         }
         FileType::Symlink => {
-            let target = readlinkat(found, c"", Vec::new())?;
+            let target = B::read_link(found)?;
             header.set_entry_type(EntryType::Symlink);
             builder.append_link(&mut header, name, std::ffi::OsStr::from_bytes(target.to_bytes()))
         }
@@ -99,18 +107,11 @@ fn pack_entry(
 fn build_header(stat: &Stat, ids: Option<IdRange>) -> Header {
     let to_container = |id: u32| ids.map_or(id, |ids| ids.container_id(id));
     let mut header = Header::new_gnu();
-    header.set_mode(stat.st_mode & 0o7777);
+    #[allow(clippy::useless_conversion, reason = "a mode has 16 bits on macOS")]
+    header.set_mode(u32::from(stat.st_mode) & 0o7777);
     header.set_uid(to_container(stat.st_uid).into());
     header.set_gid(to_container(stat.st_gid).into());
     header.set_mtime(u64::try_from(stat.st_mtime).unwrap_or(0));
     header.set_size(0);
     header
-}
-
-/// Opens the same file for reading, without resolving its path again.
-fn reopen(found: &OwnedFd, flags: OFlags) -> io::Result<OwnedFd> {
-    let path = format!("/proc/self/fd/{}", found.as_raw_fd());
-    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC | flags;
-    let opened = rustix::fs::openat(rustix::fs::CWD, path, flags, Mode::empty())?;
-    Ok(opened)
 }

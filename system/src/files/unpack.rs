@@ -1,13 +1,13 @@
 //! Unpacks an archive into a root directory.
 
-use super::{DEPTH_MAX, IdRange, Root, find, invalid_input};
+use super::{Backend, DEPTH_MAX, IdRange, Native, Root, invalid_input};
 use crate::tarball::{Entry, Kind, Reader};
 use rustix::fs::{
-    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, chownat, fchmod, fchown,
-    fstat, futimens, linkat, mkdirat, mknodat, openat2, renameat, statat, symlinkat, unlinkat, utimensat,
+    AtFlags, FileType, Gid, Mode, OFlags, RawMode, Timespec, Timestamps, Uid, chownat, fchmod, fchown,
+    futimens, linkat, mkdirat, renameat, statat, symlinkat, unlinkat, utimensat,
 };
 use rustix::io::Errno;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read};
@@ -36,23 +36,29 @@ pub struct Target {
 /// If the archive is damaged or contains paths that lead out of the target, if a directory is missing, or if
 /// a system call fails.
 pub fn unpack(root: &Root, path: &Path, target: &Target, archive: impl Read + Send) -> io::Result<()> {
-    let Some(ids) = root.ids else { return unpack_all(root, path, target, archive) };
+    let Some(ids) = root.ids else { return unpack_with::<Native>(root, path, target, archive) };
     std::thread::scope(|scope| {
-        let work =
-            scope.spawn(|| ids.create_files_as_root().and_then(|()| unpack_all(root, path, target, archive)));
+        let work = scope.spawn(|| {
+            ids.create_files_as_root().and_then(|()| unpack_with::<Native>(root, path, target, archive))
+        });
         work.join().unwrap_or_else(|_| Err(io::Error::other("the thread that unpacks the archive panicked")))
     })
 }
 
-fn unpack_all(root: &Root, path: &Path, target: &Target, archive: impl Read) -> io::Result<()> {
+pub(super) fn unpack_with<B: Backend>(
+    root: &Root,
+    path: &Path,
+    target: &Target,
+    archive: impl Read,
+) -> io::Result<()> {
     let mut reader = Reader::new(archive);
     let Some(mut entry) = reader.next()? else {
         return Ok(());
     };
-    let base = Base::find(root, path, target, &entry)?;
+    let base = Base::find::<B>(root, path, target, &entry)?;
     let mut dated = Vec::new();
     loop {
-        base.put(&entry, &mut reader, target, &mut dated)
+        base.put::<B>(&entry, &mut reader, target, &mut dated)
             .map_err(|error| io::Error::new(error.kind(), format!("`{}`: {error}", entry.name())))?;
         match reader.next()? {
             Some(next) => entry = next,
@@ -87,39 +93,40 @@ const DIRECTORY_MTIMES_MAX: usize = 512;
 
 impl Base {
     /// Determines the base directory to unpack into. `entry` is the archive's first entry.
-    fn find(root: &Root, path: &Path, target: &Target, entry: &Entry) -> io::Result<Self> {
+    fn find<B: Backend>(root: &Root, path: &Path, target: &Target, entry: &Entry) -> io::Result<Self> {
         let (root, ids) = (&root.directory, root.ids);
         let is_directory = entry.kind == Kind::Directory;
         let nameless = matches!(&entry.path[..], b"." | b"./" | b"/");
         let display_path = path.display();
         let as_directory = path.as_os_str().as_bytes().ends_with(b"/");
-        let found = match find(root, path, OFlags::empty()) {
+        let found = match B::find(root, path, OFlags::empty()) {
             Ok(found) => Some(found),
             Err(Errno::NOENT) => None,
             Err(error) => return Err(error.into()),
         };
-        let existing = found.as_ref().map(fstat).transpose()?;
+        let existing = found.as_ref().map(B::stat).transpose()?;
         let existing = existing.map(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory);
-        match (found, existing, &target.name) {
-            (Some(directory), Some(true), None) => {
+        let directory = found.filter(|_| existing == Some(true)).map(B::into_directory).transpose()?;
+        match (directory, existing, &target.name) {
+            (Some(directory), _, None) => {
                 Ok(Self { directory, first: FirstComponent::Kept, has_no_prefix: nameless, ids })
             }
             (_, _, None) => {
                 Err(invalid_input(format!("cannot unpack the archive: {display_path} is not a directory")))
             }
-            (Some(directory), Some(true), Some(_)) if target.contents_only => {
+            (Some(directory), _, Some(_)) if target.contents_only => {
                 Ok(Self { directory, first: FirstComponent::Dropped, has_no_prefix: nameless, ids })
             }
-            (Some(directory), Some(true), Some(name)) => Ok(Self {
+            (Some(directory), _, Some(name)) => Ok(Self {
                 directory,
                 first: FirstComponent::Renamed(name.clone()),
                 has_no_prefix: nameless,
                 ids,
             }),
-            (Some(_), _, Some(_)) if is_directory || as_directory => {
+            (_, Some(_), Some(_)) if is_directory || as_directory => {
                 Err(invalid_input(format!("{display_path} is not a directory")))
             }
-            (None, _, Some(_)) if as_directory && !is_directory => {
+            (_, None, Some(_)) if as_directory && !is_directory => {
                 Err(invalid_input(format!("no such directory: {display_path}")))
             }
             (_, _, Some(_)) => {
@@ -127,9 +134,10 @@ impl Base {
                     .file_name()
                     .ok_or_else(|| invalid_input(format!("{display_path} has no file name")))?;
                 let parent = path.parent().unwrap_or(Path::new("/"));
-                let directory = find(root, parent, OFlags::DIRECTORY).map_err(|error| {
-                    io::Error::new(error.kind(), format!("{}: {error}", parent.display()))
-                })?;
+                let directory =
+                    B::find(root, parent, OFlags::DIRECTORY).and_then(B::into_directory).map_err(
+                        |error| io::Error::new(error.kind(), format!("{}: {error}", parent.display())),
+                    )?;
                 Ok(Self {
                     directory,
                     first: FirstComponent::Renamed(name.to_owned()),
@@ -163,7 +171,7 @@ impl Base {
         Ok(names)
     }
 
-    fn put(
+    fn put<B: Backend>(
         &self,
         entry: &Entry,
         data: &mut impl Read,
@@ -172,7 +180,7 @@ impl Base {
     ) -> io::Result<()> {
         let names = self.components(&entry.path)?;
         let Some((name, parents)) = names.split_last() else { return Ok(()) };
-        let parent = self.open_parent(parents)?;
+        let parent = self.open_parent::<B>(parents)?;
         let mut present = match statat(&parent, *name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(stat) => Some(FileType::from_raw_mode(stat.st_mode)),
             Err(Errno::NOENT) => None,
@@ -180,7 +188,7 @@ impl Base {
         };
         match (present, entry.kind) {
             (None, _) | (Some(FileType::Directory), Kind::Directory) => {}
-            (Some(FileType::Directory), _) if replace => remove_tree(&parent, name, DEPTH_MAX)?,
+            (Some(FileType::Directory), _) if replace => B::remove_tree(&parent, name, DEPTH_MAX)?,
             (Some(_), Kind::Directory) if replace => {
                 unlinkat(&parent, *name, AtFlags::empty())?;
                 present = None;
@@ -194,11 +202,11 @@ impl Base {
             (Some(_), Kind::File) => {}
             (Some(_), _) => unlinkat(&parent, *name, AtFlags::empty())?,
         }
-        let mode = Mode::from_raw_mode(entry.mode & if archive { 0o7777 } else { 0o777 });
+        let mode = Mode::from_raw_mode(entry.mode as RawMode & if archive { 0o7777 } else { 0o777 });
         let to_host = |id: u32| self.ids.filter(|_| archive).map_or(Ok(id), |ids| ids.host_id(id));
         let (uid, gid) = (Some(Uid::from_raw(to_host(entry.uid)?)), Some(Gid::from_raw(to_host(entry.gid)?)));
         match entry.kind {
-            Kind::File => write_atomically(&parent, name, |mut file| {
+            Kind::File => write_atomically::<B>(&parent, name, |mut file| {
                 io::copy(data, &mut file)?;
                 if archive {
                     fchown(&file, uid, gid)?;
@@ -211,7 +219,7 @@ impl Base {
                     mkdirat(&parent, *name, Mode::from_raw_mode(0o700))?;
                 }
                 let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                let directory = openat2(&parent, *name, flags, Mode::empty(), RESOLVE_FLAGS)?;
+                let directory = B::open_beneath(&parent, name, flags, Mode::empty())?;
                 if archive {
                     fchown(&directory, uid, gid)?;
                 }
@@ -235,22 +243,21 @@ impl Base {
                 let names = self.components(&entry.link)?;
                 let (target, parents) =
                     names.split_last().ok_or_else(|| invalid_input("the link has no target"))?;
-                Ok(linkat(&self.open_parent(parents)?, *target, &parent, *name, AtFlags::empty())?)
+                Ok(linkat(&self.open_parent::<B>(parents)?, *target, &parent, *name, AtFlags::empty())?)
             }
-            Kind::Fifo => Ok(mknodat(&parent, *name, FileType::Fifo, mode, 0)?),
+            Kind::Fifo => B::create_fifo(&parent, name, mode),
             Kind::Device => Err(invalid_input("devices are not copied")),
         }
     }
 
     /// Opens a directory beneath the base, creating missing ones. Fails if the path contains a symlink.
-    fn open_parent(&self, names: &[&[u8]]) -> io::Result<OwnedFd> {
-        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    fn open_parent<B: Backend>(&self, names: &[&[u8]]) -> io::Result<OwnedFd> {
+        let flags = B::DIRECTORY_FLAGS;
         let mut directory = rustix::io::fcntl_dupfd_cloexec(&self.directory, 3)?;
         if names.is_empty() {
             return Ok(directory);
         }
-        match openat2(&directory, OsStr::from_bytes(&names.join(&b'/')), flags, Mode::empty(), RESOLVE_FLAGS)
-        {
+        match B::open_beneath(&directory, &names.join(&b'/'), flags, Mode::empty()) {
             Err(Errno::NOENT) => {}
             found => return Ok(found?),
         }
@@ -259,24 +266,21 @@ impl Base {
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }
-            directory = openat2(&directory, *name, flags, Mode::empty(), RESOLVE_FLAGS)?;
+            directory = B::open_beneath(&directory, name, flags, Mode::empty())?;
         }
         Ok(directory)
     }
 }
 
-const RESOLVE_FLAGS: ResolveFlags =
-    ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS).union(ResolveFlags::NO_MAGICLINKS);
-
 /// Writes a file under a temporary name and renames it, so that an interrupted copy leaves the old file intact.
-fn write_atomically(
+fn write_atomically<B: Backend>(
     parent: &OwnedFd,
     name: &[u8],
     write: impl FnOnce(File) -> io::Result<()>,
 ) -> io::Result<()> {
     let temporary = format!(".rswarm-cp-{:016x}", RandomState::new().hash_one(name));
     let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let file = openat2(parent, &temporary, flags, Mode::from_raw_mode(0o600), RESOLVE_FLAGS)?;
+    let file = B::open_beneath(parent, temporary.as_bytes(), flags, Mode::from_raw_mode(0o600))?;
     write(file.into()).and_then(|()| Ok(renameat(parent, &temporary, parent, name)?)).inspect_err(|_| {
         // The first error is the one to report.
         let _ = unlinkat(parent, &temporary, AtFlags::empty());
@@ -286,26 +290,4 @@ fn write_atomically(
 fn timestamps(mtime: i64) -> Timestamps {
     let time = Timespec { tv_sec: mtime, tv_nsec: 0 };
     Timestamps { last_access: time, last_modification: time }
-}
-
-/// Removes a directory with its contents. It fails at a mount point, so that the files of a volume stay.
-fn remove_tree(parent: &OwnedFd, name: &[u8], depth_max: usize) -> io::Result<()> {
-    let depth_max =
-        depth_max.checked_sub(1).ok_or_else(|| invalid_input("its directories are nested too deeply"))?;
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let directory = match openat2(parent, name, flags, Mode::empty(), RESOLVE_FLAGS | ResolveFlags::NO_XDEV) {
-        Err(Errno::XDEV) => return Err(invalid_input("cannot overwrite a mount point")),
-        opened => opened?,
-    };
-    for entry in rustix::fs::Dir::read_from(&directory)? {
-        let entry = entry?;
-        let name = entry.file_name().to_bytes();
-        if name != b"." && name != b".." {
-            match unlinkat(&directory, name, AtFlags::empty()) {
-                Err(Errno::ISDIR) => remove_tree(&directory, name, depth_max)?,
-                removed => removed?,
-            }
-        }
-    }
-    Ok(unlinkat(parent, name, AtFlags::REMOVEDIR)?)
 }

@@ -1,19 +1,9 @@
 //! The default seccomp policy: the system calls that Docker allows by default, plus calls enabled by capabilities.
 //! Calls for namespaces, mounts, keyrings, BPF, `io_uring`, kernel modules, clocks and the like fail with `EPERM`.
 
-use nix::libc;
-
+use super::abi::{AF_ALG, CLONE_NAMESPACES, ENOSYS, EPERM};
 use super::program::{Comparison, Condition};
 use super::{ALLOW, ERRNO, Policy, Rule};
-
-/// The `clone` flags that create namespaces.
-const CLONE_NAMESPACES: u64 = (libc::CLONE_NEWNS
-    | libc::CLONE_NEWCGROUP
-    | libc::CLONE_NEWUTS
-    | libc::CLONE_NEWIPC
-    | libc::CLONE_NEWUSER
-    | libc::CLONE_NEWPID
-    | libc::CLONE_NEWNET) as u64;
 
 /// Harmless arguments of `personality`: Linux, 32-bit Linux, each of these with `UNAME26`, and the read-only query.
 const PERSONALITIES: [u64; 5] = [0, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff];
@@ -21,7 +11,7 @@ const PERSONALITIES: [u64; 5] = [0, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 /// Socket families below `AF_ALG` are allowed, plus an explicit list of higher families. This excludes `AF_ALG` and
 /// `AF_VSOCK`, which have been used for container escapes. (A 32-bit process can also use `socketcall`, which passes
 /// the family in memory, where a filter cannot read it.)
-const FAMILIES_BELOW: u64 = libc::AF_ALG as u64;
+const FAMILIES_BELOW: u64 = AF_ALG;
 const FAMILIES_ABOVE: [u64; 6] = [39, 41, 42, 43, 44, 45];
 
 /// Calls that are allowed to all containers, with any arguments.
@@ -117,11 +107,8 @@ pub(super) fn default_policy() -> Policy {
     rules.extend(PERSONALITIES.map(|value| when("personality", lower, value)));
     rules.extend(FAMILIES_ABOVE.map(|family| when("socket", lower, family)));
     rules.extend(ALLOWED_WITH_CAPABILITY.map(|(capability, names)| match capability {
-        "" => Rule {
-            excluded_capabilities: vec!["SYS_ADMIN".into()],
-            ..rule(names, ERRNO | libc::ENOSYS as u32)
-        },
+        "" => Rule { excluded_capabilities: vec!["SYS_ADMIN".into()], ..rule(names, ERRNO | ENOSYS) },
         _ => Rule { required_capabilities: vec![capability.into()], ..rule(names, ALLOW) },
     }));
-    Policy::new(ERRNO | libc::EPERM as u32, rules)
+    Policy::new(ERRNO | EPERM, rules)
 }

@@ -2,10 +2,10 @@
 
 use serde::Deserialize;
 
+use super::abi::EPERM;
 use super::calls::{ARCHITECTURES, NATIVE_NAME};
 use super::program::{Comparison, Condition};
 use super::{ALLOW, ERRNO, KILL_PROCESS, KILL_THREAD, LOG, Policy, Rule, TRACE, TRAP};
-use nix::libc;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -136,7 +136,7 @@ impl Argument {
 }
 
 fn parse_action(action: &str, errno: Option<u32>) -> Result<u32, String> {
-    let number = errno.unwrap_or(libc::EPERM as u32);
+    let number = errno.unwrap_or(EPERM);
     if number > 0xffff {
         return Err(format!("errnoRet: {number} is not a valid errno"));
     }

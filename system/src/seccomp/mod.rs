@@ -1,6 +1,7 @@
 //! Compiles a container's seccomp policy to a BPF program. The policy is either the default or a custom profile in
 //! Docker's format.
 
+mod abi;
 mod calls;
 mod default;
 mod file;
@@ -10,8 +11,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use abi::sock_filter;
 use calls::{ARCHITECTURES, Architecture, PRIVATE_SYSCALLS_START};
-use nix::libc::{self, sock_filter};
 use program::{Comparison, Condition, Program, Target};
 use rswarm_control::model::Seccomp;
 use serde_json::{Value, json};
@@ -111,7 +112,7 @@ impl Policy {
         let newest = known.filter(|number| *number < PRIVATE_SYSCALLS_START).max().unwrap_or(0);
         let newer = match self.default_action {
             ALLOW | LOG => self.default_action,
-            _ => ERRNO | libc::ENOSYS as u32,
+            _ => ERRNO | abi::ENOSYS,
         };
         let mut spans = vec![(0, Target::Verdict(self.default_action))];
         let mut start_span = |number: u32, target: Target| {
@@ -132,7 +133,7 @@ impl Policy {
             start_span(number + 1, Target::Verdict(newer));
         }
         // The x32 ABI has its own system call numbers, which would bypass the rules.
-        start_span(X32_SYSCALL_BIT, Target::Verdict(ERRNO | libc::ENOSYS as u32));
+        start_span(X32_SYSCALL_BIT, Target::Verdict(ERRNO | abi::ENOSYS));
         to.emit_binary_search(&spans)
     }
 
@@ -256,6 +257,7 @@ mod tests {
     use super::calls::here;
     use super::program::run;
     use super::*;
+    use nix::libc;
 
     const EPERM: u32 = ERRNO | libc::EPERM as u32;
     const ENOSYS: u32 = ERRNO | libc::ENOSYS as u32;

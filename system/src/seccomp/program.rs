@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nix::libc::sock_filter;
+use super::abi::sock_filter;
 
 const LOAD: u16 = 0x20;
 const AND: u16 = 0x54;
