@@ -94,12 +94,17 @@ fn ssh_tunnel_command(connection: &str, port: u16) -> Option<String> {
 /// Whether a graphical browser can be launched. Browsers do not start as root.
 fn has_display() -> bool {
     let is_set = |name: &str| env::var_os(name).is_some_and(|value| !value.is_empty());
-    !nix::unistd::Uid::effective().is_root() && (is_set("DISPLAY") || is_set("WAYLAND_DISPLAY"))
+    let has_desktop = if cfg!(target_os = "macos") {
+        !is_set("SSH_CONNECTION")
+    } else {
+        is_set("DISPLAY") || is_set("WAYLAND_DISPLAY")
+    };
+    !nix::unistd::Uid::effective().is_root() && has_desktop
 }
 
 /// Starts a browser, if the machine has one. The address is printed in any case.
 fn open(address: &str) {
-    let mut browser = Command::new("xdg-open");
+    let mut browser = Command::new(if cfg!(target_os = "macos") { "open" } else { "xdg-open" });
     browser.arg(address).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     // Tokio reaps a dropped child.
     drop(browser.spawn());

@@ -3,13 +3,19 @@
 //! The one-time token appears in the browser's command line, which every user of the machine can read. So the token
 //! alone is not enough.
 
+mod lsof;
+
 use std::fs;
 use std::net::SocketAddrV4;
 
 /// Whether the process at the other end of a connection belongs to root, or to the user who started this command.
-pub(super) fn is_trusted(peer: SocketAddrV4) -> bool {
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
-    let owner = tables.iter().find_map(|path| owner(&fs::read_to_string(path).ok()?, peer));
+pub(super) async fn is_trusted(peer: SocketAddrV4) -> bool {
+    let owner = if cfg!(target_os = "linux") {
+        let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
+        tables.iter().find_map(|path| owner(&fs::read_to_string(path).ok()?, peer))
+    } else {
+        lsof::find_owner(peer).await
+    };
     owner.is_some_and(|owner| owner == 0 || trusted_uids().contains(&Some(owner)))
 }
 
@@ -40,14 +46,14 @@ mod tests {
     use super::*;
     use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 
-    #[test]
-    fn a_connection_of_this_process_is_trusted() {
+    #[tokio::test]
+    async fn a_connection_of_this_process_is_trusted() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let client = TcpStream::connect(listener.local_addr().expect("it listens")).expect("a connection");
         let SocketAddr::V4(from) = client.local_addr().expect("it is connected") else {
             panic!("it is IPv4")
         };
-        assert!(is_trusted(from));
+        assert!(is_trusted(from).await);
     }
 
     #[test]

@@ -65,7 +65,7 @@ async fn sign_in(
     token: String,
 ) -> Result<Response, HttpError> {
     // The server listens on IPv4 only.
-    if !matches!(peer, SocketAddr::V4(peer) if owner::is_trusted(peer)) {
+    if !matches!(peer, SocketAddr::V4(peer) if owner::is_trusted(peer).await) {
         let message = "Only the user who ran `rswarm ui` can open this page.";
         return Err(HttpError::new(StatusCode::FORBIDDEN, message));
     }
