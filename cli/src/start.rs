@@ -75,6 +75,13 @@ pub fn ensure_daemon(cx: &mut crate::Context, options: &DaemonOptions) -> Result
     ensure_local_daemon(&socket, options, &mut cx.err)
 }
 
+/// The error for a command that would use a machine without Linux as a node.
+pub fn needs_linux() -> anyhow::Error {
+    Failure::usage_error("this machine cannot be a node, because it does not run Linux")
+        .with_help("select a node with `rswarm -H ssh://USER@HOST`")
+        .into()
+}
+
 fn ensure_local_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Write) -> Result<StartMethod> {
     let state_dir = options.state_dir.as_deref();
     // The unit runs a daemon with the default paths.
@@ -85,6 +92,9 @@ fn ensure_local_daemon(socket: &Path, options: &DaemonOptions, err: &mut dyn Wri
             unit::enable_running(err)?;
         }
         return Ok(StartMethod::AlreadyRunning);
+    }
+    if !cfg!(target_os = "linux") {
+        return Err(needs_linux());
     }
     if uses_systemd && let Some(setup) = unit::UnitSetup::run(err)? {
         let help = "check its log with `journalctl -u rswarm`";

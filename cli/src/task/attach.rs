@@ -15,15 +15,16 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
-/// Signals that are forwarded to the task, unless they have another meaning here.
-const PROXIED_SIGNALS: [i32; 7] = [
-    nix::libc::SIGHUP,
-    nix::libc::SIGINT,
-    nix::libc::SIGQUIT,
-    nix::libc::SIGTERM,
-    nix::libc::SIGUSR1,
-    nix::libc::SIGUSR2,
-    nix::libc::SIGCONT,
+/// Signals that are forwarded to the task, unless they have another meaning here. Each has its number on this machine
+/// and its number on Linux.
+const PROXIED_SIGNALS: [(i32, i32); 7] = [
+    (nix::libc::SIGHUP, 1),
+    (nix::libc::SIGINT, 2),
+    (nix::libc::SIGQUIT, 3),
+    (nix::libc::SIGTERM, 15),
+    (nix::libc::SIGUSR1, 10),
+    (nix::libc::SIGUSR2, 12),
+    (nix::libc::SIGCONT, 18),
 ];
 
 /// The number of interrupts after which this command exits, even if the task ignores them.
@@ -137,8 +138,8 @@ impl Attach {
         }
         let (interrupt_sender, mut interrupted) = mpsc::channel(1);
         if self.sig_proxy {
-            for number in PROXIED_SIGNALS {
-                tokio::spawn(forward_signal(number, sender.clone()));
+            for (local, remote) in PROXIED_SIGNALS {
+                tokio::spawn(forward_signal(local, remote, sender.clone()));
             }
             tokio::spawn(count_interruptions(interrupt_sender));
         }
@@ -184,10 +185,10 @@ async fn wait_until_attached(
     }
 }
 
-async fn forward_signal(number: i32, sender: mpsc::Sender<pb::EnterInput>) {
-    let Ok(mut signals) = signal(SignalKind::from_raw(number)) else { return };
+async fn forward_signal(local: i32, remote: i32, sender: mpsc::Sender<pb::EnterInput>) {
+    let Ok(mut signals) = signal(SignalKind::from_raw(local)) else { return };
     while signals.recv().await.is_some() {
-        if sender.send(input_message(Input::Signal(number))).await.is_err() {
+        if sender.send(input_message(Input::Signal(remote))).await.is_err() {
             return;
         }
     }
@@ -225,6 +226,11 @@ mod tests {
         }
         assert_eq!(interrupted.recv().await, Some(()));
         counting.abort();
+    }
+
+    #[test]
+    fn signals_are_sent_with_their_linux_numbers() {
+        assert!(PROXIED_SIGNALS.iter().all(|(local, remote)| local == remote));
     }
 
     #[test]
