@@ -65,7 +65,7 @@ impl<'a> Build<'a> {
         session: &'a Session,
         request: &'a pb::BuildStart,
     ) -> Result<Self> {
-        let settings = Settings::parse(request)?;
+        let settings = Settings::parse(request, node)?;
         let (options, mut images, mut configs) = (settings.plan_options(), BTreeMap::new(), BTreeMap::new());
         let plan = loop {
             match rswarm_dockerfile::plan(&request.dockerfile, &options, &configs) {

@@ -15,13 +15,18 @@ use crate::files::mount_points;
 use crate::images::BaseImage;
 use crate::settings::parse_tag;
 
-pub fn commit(builder: &Builder, container_id: &str, options: &pb::CommitOptions) -> Result<pb::BuildResult> {
+pub fn commit(
+    builder: &Builder,
+    container_id: &str,
+    image_holder: &str,
+    options: &pb::CommitOptions,
+) -> Result<pb::BuildResult> {
     let (store, cache) = (&builder.images, &builder.cache);
     let tag = Some(&options.tag).filter(|tag| !tag.is_empty()).map(|tag| parse_tag(tag)).transpose()?;
     let layers = builder.executor.layers(container_id)?;
     let base = BaseImage::lease(
         store,
-        store.leased_image(container_id).context("the task's image has been removed")?,
+        store.leased_image(image_holder).context("the task's image has been removed")?,
     )?;
     let mut config = base.config();
     rswarm_dockerfile::apply_changes(&mut config, &options.changes).map_err(|error| anyhow!(error))?;

@@ -133,15 +133,17 @@ impl Builder {
         self.cache.prune(request)
     }
 
-    /// Saves a container's files as an image. The caller pauses the container.
+    /// Saves a container's files as an image. `image_holder` names the lease on its image. The caller pauses it.
     pub fn commit(
         &self,
         container_id: &str,
+        image_holder: String,
         options: pb::CommitOptions,
     ) -> BoxFuture<'static, Result<pb::BuildResult>> {
         let (builder, id) = (self.clone(), container_id.to_owned());
         Box::pin(async move {
-            tokio::task::spawn_blocking(move || commit::commit(&builder, &id, &options)).await?
+            tokio::task::spawn_blocking(move || commit::commit(&builder, &id, &image_holder, &options))
+                .await?
         })
     }
 }

@@ -23,6 +23,9 @@ pub trait Node: Send + Sync {
     /// outside, but none to the cluster's networks.
     fn create_network(&self, egress: bool) -> BoxFuture<'_, Result<StepNetwork>>;
 
+    /// The address that `host-gateway` stands for.
+    fn address(&self) -> Result<IpAddr>;
+
     /// The current value of a cluster secret.
     fn read_secret<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<u8>>>;
 }

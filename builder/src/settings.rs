@@ -2,10 +2,13 @@
 
 use std::net::IpAddr;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use rswarm_containers::image::{Platform, Reference, is_builtin};
+use rswarm_control::model::HOST_GATEWAY_ADDR;
 use rswarm_dockerfile::{Mount, Network, Options, Run};
 use rswarm_proto::v1 as pb;
+
+use crate::Node;
 
 pub struct Settings<'a> {
     pub request: &'a pb::BuildStart,
@@ -17,13 +20,13 @@ pub struct Settings<'a> {
 }
 
 impl<'a> Settings<'a> {
-    pub fn parse(request: &'a pb::BuildStart) -> Result<Self> {
+    pub fn parse(request: &'a pb::BuildStart, node: &dyn Node) -> Result<Self> {
         let platform = Some(&request.platform).filter(|text| !text.is_empty());
         Ok(Self {
             request,
             tags: request.tags.iter().map(|tag| parse_tag(tag)).collect::<Result<_>>()?,
             platform: platform.map(|text| parse_platform(text)).transpose()?,
-            hosts: request.extra_hosts.iter().map(|host| parse_host(host)).collect::<Result<_>>()?,
+            hosts: request.extra_hosts.iter().map(|host| parse_host(host, node)).collect::<Result<_>>()?,
             network: match request.network.as_str() {
                 "" | "default" | "bridge" => Network::Default,
                 "none" => Network::None,
@@ -93,13 +96,10 @@ pub fn parse_platform(text: &str) -> Result<Platform> {
     Ok(platform)
 }
 
-fn parse_host(text: &str) -> Result<(String, IpAddr)> {
-    let parse = || {
-        let (name, address) = text.split_once(['=', ':'])?;
-        let is_name = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
-        Some((name.to_owned(), address.trim_matches(['[', ']']).parse().ok().filter(|_| is_name)?))
-    };
-    parse().with_context(|| format!("invalid extra host `{text}`: expected NAME=IP_ADDRESS"))
+fn parse_host(text: &str, node: &dyn Node) -> Result<(String, IpAddr)> {
+    let (name, address) = rswarm_formats::short::parse_extra_host(text)
+        .map_err(|error| anyhow!("invalid extra host: {error}"))?;
+    Ok((name, if address == HOST_GATEWAY_ADDR { node.address()? } else { address }))
 }
 
 fn can_execute(architecture: &str) -> bool {

@@ -125,7 +125,8 @@ impl ImageWriter {
         let digest =
             store.put_manifest((&store.put_document(&config)?, config.len() as u64), &descriptors)?;
         let manifest = Manifest::parse("the new image", &store.read_verified_blob(&digest)?)?;
-        let (record, _) = store.build_record("the new image", &manifest)?;
+        let (mut record, _) = store.build_record("the new image", &manifest)?;
+        record.is_built = !tags.is_empty();
         store.register_image(&digest, record, tags, None)
     }
 }

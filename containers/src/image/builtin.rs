@@ -134,6 +134,7 @@ impl Store {
             repo_digests: [].into(),
             condemned: false,
             is_loaded: false,
+            is_built: false,
         };
         let name = format!("{REPOSITORY}:{tag}").parse()?;
         Ok((name, manifest, record))

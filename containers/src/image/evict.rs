@@ -25,7 +25,7 @@ impl Store {
     }
 
     /// The images that no container uses and that are not `needed`, oldest first. Excludes images that came only from
-    /// `load`.
+    /// `load`, and builds that still have a tag.
     pub fn evictable_images(&self, needed: &[Reference]) -> Result<Vec<EvictableImage>> {
         let index = self.load_index()?;
         let leased: BTreeSet<Digest> = self.leases()?.into_values().collect();
@@ -35,11 +35,9 @@ impl Store {
                 leased.contains(digest) || needed.iter().any(|name| resolves_to(&index, name, digest));
             let names = index.references.iter().filter(|(_, image)| *image == digest).map(|(name, _)| name);
             let user_names: Vec<Reference> = names.filter(|name| name.digest().is_none()).cloned().collect();
-            if is_needed
-                || record.is_loaded
-                || record.repo_digests.is_empty()
-                || user_names.iter().any(is_builtin)
-            {
+            let is_superseded = record.is_built && user_names.is_empty();
+            let was_fetched = !record.is_loaded && !record.repo_digests.is_empty();
+            if is_needed || !(is_superseded || was_fetched) || user_names.iter().any(is_builtin) {
                 continue;
             }
             let added = self.blob_path(digest).metadata().and_then(|manifest| manifest.modified());
@@ -54,7 +52,7 @@ impl Store {
     /// and the space that was freed.
     pub fn evict(&self, image: &Image) -> Result<(bool, SweepResult)> {
         let is_removed = self.update(|index| {
-            let is_unchanged = index.images.get(&image.digest).is_some_and(|record| !record.is_loaded)
+            let is_unchanged = index.images.get(&image.digest).is_some_and(|it| it.is_built || !it.is_loaded)
                 && index.image(&image.digest) == *image;
             if !is_unchanged || self.leases()?.values().any(|leased| *leased == image.digest) {
                 return Ok(false);

@@ -28,6 +28,9 @@ pub(super) struct ImageRecord {
     /// versions lack this flag, and indicate a loaded image only by an empty `repo_digests`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_loaded: bool,
+    /// The image was built and tagged on this machine. It may be evicted once its tags have moved to other images.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_built: bool,
 }
 
 #[derive(Serialize, Deserialize, Clone, Debug)]

@@ -417,6 +417,7 @@ impl Store {
             repo_digests: [].into(),
             condemned: false,
             is_loaded: false,
+            is_built: false,
         };
         Ok((record, layers))
     }

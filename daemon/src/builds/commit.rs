@@ -42,7 +42,7 @@ async fn pause_and_save(
             Err(error) => anyhow::bail!("cannot pause the task: {error}\nhelp: commit it with --no-pause"),
         }
     }
-    host.builder.commit(id, options).await
+    host.builder.commit(id, crate::agent::image_lease_holder(id), options).await
 }
 
 /// Unpauses the task that a commit has paused, if there is one.

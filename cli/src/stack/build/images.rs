@@ -4,13 +4,11 @@
 use crate::{Client, IntoMessage, pb};
 use anyhow::Result;
 use rswarm_client::decode_all;
+use rswarm_control::images::BUILT_ON_LABEL;
 use rswarm_control::model::{Platform, Service, ServiceSpec};
 use rswarm_formats::build::canonical_name;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// The service label with the ID of the node that built the image.
-const BUILT_ON_LABEL: &str = "rswarm.built-on";
 
 /// An image as a service refers to it.
 #[derive(Clone, Debug, PartialEq)]
@@ -126,7 +124,8 @@ pub(super) fn image_name(spec: &ServiceSpec) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_control::model::ContainerSpec;
+    use rswarm_control::images::BUILT_ON_LABEL;
+use rswarm_control::model::ContainerSpec;
 
     #[test]
     fn only_a_digest_from_a_build_is_reused() {

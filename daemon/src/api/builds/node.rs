@@ -11,6 +11,7 @@ use rswarm_builder::{Node, StepNetwork};
 use rswarm_containers::image::{Image, Platform, PullProgress, Reference};
 use rswarm_control::model::ContentKind;
 use rswarm_control::state::State;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,6 +61,14 @@ impl Node for BuildNode {
             })?;
             builds::create_egress_network(member.agent().overlay()).await
         })
+    }
+
+    fn address(&self) -> Result<IpAddr> {
+        let member = self
+            .0
+            .member()
+            .map_err(|status| anyhow!("cannot resolve `host-gateway`: {}", status.message()))?;
+        Ok(member.identity().advertise_addr.parse::<SocketAddr>()?.ip())
     }
 
     fn read_secret<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<u8>>> {

@@ -10,6 +10,8 @@ fn only_the_necessary_steps_run() {
     on_manager(&[
         an_edit_reruns_the_steps_from_its_copy_and_reuses_the_module_cache,
         arguments_and_no_cache_rerun_only_their_stage,
+        a_result_that_passes_through_a_cache_mount_is_never_stale,
+        a_linked_layer_outlives_a_change_to_the_heredocs_before_it,
         concurrent_builds_run_a_shared_step_once,
         independent_stages_run_in_parallel_and_unneeded_ones_not_at_all,
     ]);
@@ -53,6 +55,29 @@ fn arguments_and_no_cache_rerun_only_their_stage(project: &Project<'_>) {
     assert_eq!(uncached.reference, first.reference, "the same files keep their digest");
 }
 
+fn a_result_that_passes_through_a_cache_mount_is_never_stale(project: &Project<'_>) {
+    let dockerfile = "FROM base
+        RUN --mount=target=/src --mount=type=cache,target=/src/target cp /src/main /src/target/app
+        RUN --mount=type=cache,target=/src/target cp /src/target/app /";
+    for version in ["one", "two", "one"] {
+        project.write("main", version);
+        project.build("", dockerfile);
+        assert_eq!(project.image().text("app"), version);
+    }
+}
+
+fn a_linked_layer_outlives_a_change_to_the_heredocs_before_it(project: &Project<'_>) {
+    let dockerfile =
+        "FROM base\nARG V\nCOPY <<END /copied\n$V\nEND\nRUN <<END\n#!/bin/bash\necho $V >/ran\nEND
+        COPY --link --parents src/./**/*.json /app/";
+    project.sh("mkdir -p src/a; touch src/top.json src/a/package.json src/a/index.js").success();
+    project.build("--build-arg V=1", dockerfile);
+    project.build("--build-arg V=2", dockerfile).assert_steps(&["--link"], &["/copied"]);
+    let image = project.image();
+    assert_eq!([image.text("copied"), image.text("ran")], ["2\n"; 2]);
+    assert_eq!(image.below("app"), ["a", "a/package.json", "top.json"]);
+}
+
 fn concurrent_builds_run_a_shared_step_once(project: &Project<'_>) {
     let barrier = Barrier::new(project.node.sandbox);
     project.write("Dockerfile", format!("FROM base\n{}", barrier.instruction));
@@ -73,9 +98,6 @@ fn concurrent_builds_run_a_shared_step_once(project: &Project<'_>) {
 }
 
 fn independent_stages_run_in_parallel_and_unneeded_ones_not_at_all(project: &Project<'_>) {
-    if thread::available_parallelism().unwrap().get() < 2 {
-        return rswarm_testing::skip_optional!("parallel steps need two CPUs");
-    }
     let barrier = Barrier::new(project.node.sandbox);
     let wait = &barrier.instruction;
     let dockerfile = format!(
