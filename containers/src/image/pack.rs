@@ -11,7 +11,10 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FileType, Mode, OFlags, getxattr, listxattr, major, minor, openat, readlinkat};
+use rustix::fs::{
+    FileType, Mode, OFlags, getxattr, getxattr_query, listxattr, listxattr_query, major, minor, openat,
+    readlinkat,
+};
 use rustix::io::Errno;
 use tar::{EntryType, Header};
 
@@ -40,7 +43,7 @@ pub fn is_image_xattr(name: &str) -> bool {
 
 /// Reads all extended attributes of a file, following symlinks.
 pub fn read_xattrs(path: &Path) -> io::Result<Xattrs> {
-    let mut names = match listxattr(path, &mut [0_u8; 0][..]) {
+    let mut names = match listxattr_query(path) {
         Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(Xattrs::new()),
         length => vec![0_u8; length?],
     };
@@ -48,7 +51,7 @@ pub fn read_xattrs(path: &Path) -> io::Result<Xattrs> {
     let names = names[..length].split(|byte| *byte == 0).filter_map(|name| str::from_utf8(name).ok());
     let mut xattrs = Xattrs::new();
     for name in names.filter(|name| !name.is_empty()) {
-        let mut value = vec![0_u8; getxattr(path, name, &mut [0_u8; 0][..])?];
+        let mut value = vec![0_u8; getxattr_query(path, name)?];
         getxattr(path, name, &mut value[..])?;
         xattrs.push((name.to_owned(), value));
     }

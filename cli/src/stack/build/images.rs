@@ -124,8 +124,7 @@ pub(super) fn image_name(spec: &ServiceSpec) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rswarm_control::images::BUILT_ON_LABEL;
-use rswarm_control::model::ContainerSpec;
+    use rswarm_control::model::ContainerSpec;
 
     #[test]
     fn only_a_digest_from_a_build_is_reused() {
