@@ -10,7 +10,8 @@ use futures_util::stream::BoxStream;
 use http::StatusCode;
 use pb::build_context_entry::Kind;
 use rswarm_system::tarball;
-use std::collections::BTreeMap;
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Write as _};
 use std::os::unix::fs::FileExt as _;
@@ -85,8 +86,18 @@ impl Archive {
         Ok(())
     }
 
-    pub(super) async fn list(&self, replies: &mut Replies) -> Result<(), Failure> {
+    /// Omits the top-level directories that `paths` cannot reach, because the daemon caches all listed files.
+    pub(super) async fn list(&self, paths: &[String], replies: &mut Replies) -> Result<(), Failure> {
+        let roots: BTreeSet<&[u8]> = paths.iter().map(|path| first_name(path.as_bytes())).collect();
+        let is_reached = |entry: &pb::BuildContextEntry| roots.contains(first_name(&entry.path));
+        let needs_all = roots
+            .iter()
+            .any(|root| matches!(*root, b"" | b".") || root.iter().any(|byte| br"*?[\".contains(byte)))
+            || self.index.values().any(|(entry, _)| entry.kind() == Kind::Symlink && is_reached(entry));
         for (entry, _) in self.index.values() {
+            if !needs_all && !is_reached(entry) {
+                continue;
+            }
             replies.push_entry(entry.clone()).await?;
         }
         Ok(())
@@ -150,11 +161,20 @@ pub(super) fn resolve<'a>(path: &'a str, read_link: &dyn Fn(&[u8]) -> Option<&'a
 }
 
 fn spool(input: &mut dyn Read, contents: &File) -> Result<Index, Failure> {
-    let mut archive = tarball::Reader::new(decompress(input).map_err(read_error)?);
+    let position = Cell::new(0);
+    let mut archive = tarball::Reader::new(CountingReader(decompress(input).map_err(read_error)?, &position));
     let mut output = BufWriter::with_capacity(BATCH_BYTES, contents);
     let (mut index, mut listing, mut end) = (Index::new(), ListingSize::default(), 0u64);
     let mut buffer = vec![0; BATCH_BYTES];
-    while let Some(header) = archive.next().map_err(read_error)? {
+    loop {
+        let before = position.get();
+        let header = match archive.next() {
+            Ok(Some(header)) => header,
+            Ok(None) => break,
+            // `docker build -f -` omits the padding after the last file.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && position.get() == before => break,
+            Err(error) => return Err(read_error(error)),
+        };
         listing.add(header.path.len() + header.link.len())?;
         let path = normalize(&header.path)?;
         let mut entry =
@@ -197,6 +217,17 @@ fn spool(input: &mut dyn Read, contents: &File) -> Result<Index, Failure> {
     Ok(index)
 }
 
+struct CountingReader<'a>(Box<dyn Read + 'a>, &'a Cell<usize>);
+
+impl Read for CountingReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        // Truncated gzip data must not look like the end of the archive.
+        let count = self.0.read(buffer).map_err(io::Error::other)?;
+        self.1.set(self.1.get() + count);
+        Ok(count)
+    }
+}
+
 fn decompress(input: &mut dyn Read) -> io::Result<Box<dyn Read + '_>> {
     let mut magic = Vec::new();
     input.take(2).read_to_end(&mut magic)?;
@@ -226,6 +257,10 @@ fn check_space(contents: &File, size: u64, new_size: u64) -> Result<(), Failure>
         }
     }
     Ok(())
+}
+
+fn first_name(path: &[u8]) -> &[u8] {
+    path.split(|byte| *byte == b'/').next().unwrap_or_default()
 }
 
 fn normalize(path: &[u8]) -> Result<Bytes, Failure> {

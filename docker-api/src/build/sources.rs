@@ -51,7 +51,7 @@ impl Sources {
                 ));
             }
             (Some(Kind::List(list)), _) => match self.context(&list.context)? {
-                Context::Archive(archive) => archive.list(replies).await?,
+                Context::Archive(archive) => archive.list(&list.paths, replies).await?,
                 Context::Directory(directory) => directory.list(list.paths, replies).await?,
             },
             (Some(Kind::Files(files)), _) => match self.context(&files.context)? {

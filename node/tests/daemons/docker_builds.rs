@@ -101,6 +101,7 @@ fn a_classic_build_explains_bad_input_and_unsupported_options() {
         ("platform=linux/amd64,linux/arm64", valid(), 501, "several platforms"),
         ("dockerfile=Other", valid(), 400, "cannot find the Dockerfile `Other`"),
         ("", valid()[..520].to_vec(), 400, "cannot read the build context"),
+        ("", valid()[..512 + DOCKERFILE.len()].to_vec(), 200, "Successfully built"),
         ("", archive(&[("../x", "")], &[]), 400, "outside the build context"),
         ("", archive(&FILES, &[("b", "/etc/passwd")]), 400, "has no target"),
         ("", step("COPY Dockerfile /"), 200, r#""error":"Dockerfile:2: "#),
@@ -178,7 +179,8 @@ fn dockers_clients_build_the_same_image_as_rswarm() {
 
     // Compose adds labels, so only the layers are equal.
     fs::write(app.join("compose.yaml"), "services: {one: {build: .}, two: {build: .}}").unwrap();
-    run("docker compose build", true);
+    // Compose runs bake, but rejects builds of buildx that have no version number. Both targets share one session.
+    run("docker buildx bake --set two.tags=app-two && DOCKER_BUILDKIT=0 docker compose build one", true);
     let layers = |image: &str| get(node, &format!("/images/{image}/json"))["RootFS"].clone();
     let native = layers(&build_natively(node, &app));
     assert_eq!([&layers("app-one"), &layers("app-two")], [&native; 2]);

@@ -3,9 +3,11 @@
 use super::grpc::{self, Reader, Writer, decode};
 use super::jobs::Jobs;
 use super::messages::{
-    Capability, FrontendRequest, FrontendResponse, Platform, Pong, PruneRequest, ReturnRequest, SolveRequest,
-    SolveResponse, Text, UsageRecord, UsageRequest, UsageResponse, Worker, Workers, timestamp,
+    Capability, FrontendRequest, FrontendResponse, Info, Platform, Pong, PruneRequest, ReturnRequest,
+    SolveRequest, SolveResponse, Text, UsageRecord, UsageRequest, UsageResponse, Version, Worker, Workers,
+    timestamp,
 };
+use super::session::Identity;
 use super::{options, solve};
 use crate::build::{Builds, cache, unsupported};
 use crate::timestamp::now_ms;
@@ -69,8 +71,16 @@ impl Control {
             .and_then(|id| id.to_str().ok())
             .unwrap_or_default();
         let mut reader = Reader::new(body);
+        let method = head.uri.path().trim_start_matches("/moby.buildkit.v1.");
+        if method == "Control/Session" {
+            return self.builds.sessions.tunnel(Identity::read(&head.headers)?, reader, writer).await;
+        }
         let message = reader.next().await?.unwrap_or_default();
-        let response = match head.uri.path().trim_start_matches("/moby.buildkit.v1.") {
+        let response = match method {
+            "Control/Info" => {
+                let version = concat!("rswarm-", env!("CARGO_PKG_VERSION")).into();
+                Info { version: Some(Version { version }) }.encode_to_vec()
+            }
             "Control/ListWorkers" => workers().encode_to_vec(),
             "Control/Solve" => self.solve(decode(message)?).await?.encode_to_vec(),
             "Control/Status" => {

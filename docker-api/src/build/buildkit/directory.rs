@@ -52,7 +52,13 @@ impl Directory {
             transfer.files.get(path).map(|file| &file.stat).filter(|stat| stat.kind() == Some(kind))
         };
         let path = resolve(name, &|path| Some(&find(path, Kind::Symlink)?.link)).unwrap_or_default();
-        let Some(file) = find(&path, Kind::File) else { return Ok(None) };
+        let Some(file) = find(&path, Kind::File) else {
+            // Skipping an ignore file would expose the files that it excludes.
+            let message = format!(
+                "{name} is a symbolic link to a file that is missing or outside its directory; replace it with a copy"
+            );
+            return find(name.as_bytes(), Kind::Symlink).map_or(Ok(None), |_| Err(Failure::invalid(message)));
+        };
         check_text_size(name, file.size)?;
         transfer.request(&[path]).await?;
         let mut content = Vec::new();

@@ -87,6 +87,12 @@ messages! {
         1 id: String [string],
         2 enabled: bool [bool],
     }
+    Info {
+        1 version: Option<Version> [message, optional],
+    }
+    Version {
+        2 version: String [string],
+    }
     Workers {
         1 workers: Vec<Worker> [message, repeated],
     }

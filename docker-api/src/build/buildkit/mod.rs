@@ -27,6 +27,7 @@ use futures_util::future::BoxFuture;
 use http::header::{CONNECTION, UPGRADE};
 use http::{HeaderValue, StatusCode};
 use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
 
 pub(crate) async fn open_control(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let (client, builds) = (authorized_client(api).await?, api.builds.clone());
@@ -35,13 +36,13 @@ pub(crate) async fn open_control(api: &Api, call: &mut Call) -> Result<Reply, Fa
 
 pub(crate) async fn open_session(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     authorized_client(api).await?;
-    let header =
-        |name| call.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
-    let id = header("x-docker-expose-session-uuid")
-        .ok_or_else(|| Failure::invalid("the header X-Docker-Expose-Session-Uuid is required"))?;
-    let shared_key = header("x-docker-expose-session-sharedkey").unwrap_or_default();
+    let identity = session::Identity::read(&call.headers)?;
     let sessions = api.builds.sessions.clone();
-    upgrade(api, call, Box::new(|connection| Box::pin(sessions.serve(connection, id, shared_key))))
+    upgrade(
+        api,
+        call,
+        Box::new(|connection| Box::pin(sessions.serve(Box::new(TokioIo::new(connection)), identity))),
+    )
 }
 
 type Serve = Box<dyn FnOnce(Upgraded) -> BoxFuture<'static, hyper::Result<()>> + Send>;

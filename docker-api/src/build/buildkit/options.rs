@@ -12,6 +12,8 @@ pub(super) struct Options {
     /// Without the Dockerfile and the SSH agents.
     pub(super) start: pb::BuildStart,
     pub(super) session: String,
+    /// The session with the client's source policy; may be empty.
+    pub(super) policy_session: String,
     pub(super) dockerfile: String,
     /// The client's directory with the Dockerfile, if it names one.
     pub(super) dockerfile_directory: Option<String>,
@@ -41,14 +43,18 @@ pub(super) fn parse(mut request: SolveRequest, attributes: Attributes) -> Result
     if !request.cache.is_empty() {
         return Err(unsupported_external_cache());
     }
-    if !request.source_policy.is_empty() || !request.source_policy_session.is_empty() {
+    if !request.source_policy.is_empty() {
         return Err(unsupported_policy());
     }
     if request.session_exporter {
         return Err(unsupported_output("session"));
     }
-    let mut options =
-        Options { session: request.session, dockerfile: "Dockerfile".into(), ..Default::default() };
+    let mut options = Options {
+        session: request.session,
+        policy_session: request.source_policy_session,
+        dockerfile: "Dockerfile".into(),
+        ..Default::default()
+    };
     for entitlement in request.entitlements {
         if entitlement != "network.host" {
             return Err(unsupported(&format!("--allow {entitlement}"), "remove the option"));
@@ -168,7 +174,7 @@ fn unsupported_output(kind: &str) -> Failure {
     )
 }
 
-fn unsupported_policy() -> Failure {
+pub(super) fn unsupported_policy() -> Failure {
     unsupported("source policies", "build without the policy, or use another builder")
 }
 

@@ -3,17 +3,18 @@
 use super::grpc::{self, Reader, Writer, decode};
 use super::messages::{Credentials, Data, Text};
 use crate::Failure;
+use crate::hijack::Connection;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, try_unfold};
 use hyper::body::Incoming;
 use hyper::client::conn::http2;
-use hyper::upgrade::Upgraded;
-use hyper_util::rt::TokioExecutor;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message as _;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -22,6 +23,22 @@ use tonic::{Code, Status};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the client may take to send a message that we are waiting for.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+const TUNNEL_BUFFER_BYTES: usize = 64 << 10;
+
+/// The headers with which a client opens a session.
+pub(super) struct Identity {
+    id: String,
+    shared_key: String,
+}
+
+impl Identity {
+    pub(super) fn read(headers: &http::HeaderMap) -> Result<Self, Failure> {
+        let header = |name| Some(String::from_utf8_lossy(headers.get(name)?.as_bytes()).into_owned());
+        let id = header("x-docker-expose-session-uuid")
+            .ok_or_else(|| Failure::invalid("the header X-Docker-Expose-Session-Uuid is required"))?;
+        Ok(Self { id, shared_key: header("x-docker-expose-session-sharedkey").unwrap_or_default() })
+    }
+}
 
 /// The open sessions of one socket, by ID.
 #[derive(Clone, Default)]
@@ -31,14 +48,13 @@ impl Sessions {
     /// Offers a session to builds until its connection closes.
     pub(super) async fn serve(
         self,
-        connection: Upgraded,
-        id: String,
-        shared_key: String,
+        connection: Box<dyn Connection>,
+        Identity { id, shared_key }: Identity,
     ) -> hyper::Result<()> {
         // With a large connection window, one stalled transfer does not block the others.
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .initial_connection_window_size(rswarm_proto::windows::CONNECTION_BYTES)
-            .handshake(connection)
+            .handshake(TokioIo::new(connection))
             .await?;
         let session = Session { sender, shared_key };
         if !self
@@ -50,6 +66,36 @@ impl Sessions {
         let served = connection.await;
         self.0.send_modify(|open| _ = open.remove(&id));
         served
+    }
+
+    /// Serves a session whose bytes travel in a gRPC call. Bake uses one for directories that several targets share.
+    pub(super) async fn tunnel(
+        &self,
+        identity: Identity,
+        mut reader: Reader,
+        writer: &Writer,
+    ) -> Result<(), Status> {
+        let (connection, relay) = tokio::io::duplex(TUNNEL_BUFFER_BYTES);
+        // In its own task, so that the session is also removed if this call is canceled.
+        tokio::spawn(self.clone().serve(Box::new(connection), identity));
+        let (mut output, mut input) = tokio::io::split(relay);
+        let receive = async {
+            while let Some(message) = reader.next().await? {
+                input.write_all(&decode::<Data>(message)?.data).await?;
+            }
+            Ok(())
+        };
+        let send = async {
+            let mut buffer = vec![0; TUNNEL_BUFFER_BYTES];
+            while let count @ 1.. = output.read(&mut buffer).await? {
+                writer.send(Data { data: Bytes::copy_from_slice(&buffer[..count]) }.encode_to_vec()).await;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            ended = receive => ended,
+            ended = send => ended,
+        }
     }
 
     pub(super) async fn wait_for(&self, id: &str) -> Result<Session, Failure> {
@@ -86,6 +132,15 @@ impl Session {
             (username, password) => json!({ "username": username, "password": password }),
         };
         Ok(Some(json.to_string().into()))
+    }
+
+    /// For a context on standard input, buildx announces a source policy even if it has none. Only then does it allow
+    /// a request that names no source.
+    pub(super) async fn has_policy(&self) -> bool {
+        /// A decision with the default action.
+        const ALLOW: &[u8] = b"\x0a\0";
+        let method = "moby.buildkit.v1.sourcepolicy.policysession.PolicyVerifier/CheckPolicy";
+        !matches!(self.look_up(method, String::new()).await, Ok(Some(response)) if response == ALLOW)
     }
 
     /// Streams an archive from the client's standard input.

@@ -1,7 +1,7 @@
 //! Runs a build for buildx.
 
 use super::messages::{Any, RpcStatus, SolveResponse, StatusResponse};
-use super::options::Options;
+use super::options::{Options, unsupported_policy};
 use super::progress::Progress;
 use super::{Directory, agents};
 use crate::build::archive::Archive;
@@ -26,6 +26,11 @@ pub(super) async fn run(
     updates: mpsc::Sender<StatusResponse>,
 ) -> Result<SolveResponse, Status> {
     let mut progress = Progress::new(options.session.clone(), updates);
+    if !options.policy_session.is_empty()
+        && builds.sessions.wait_for(&options.policy_session).await?.has_policy().await
+    {
+        return Err(unsupported_policy().into());
+    }
     let sources = open_sources(client, builds, &mut options).await?;
     progress.loaded(&options.dockerfile).await;
     let source = options.start.dockerfile.clone();
