@@ -88,7 +88,7 @@ fn pack(
     let report = |bytes| cache.check_space(bytes).map_err(io::Error::other).and_then(|()| report(bytes));
     let packed = writer
         .add_layer(&layer.directory(), options, &report)
-        .with_context(|| format!("cannot export `{}`", record.description))?;
+        .map_err(|error| anyhow::anyhow!("cannot export `{}`: {error}", record.description))?;
     layer.update(|record| record.packed = Some((key, packed.clone())));
     Ok(packed)
 }

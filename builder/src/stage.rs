@@ -131,8 +131,8 @@ impl StepRun<'_, '_> {
         let (cache, position) = (self.build.cache, self.position_key());
         if self.no_cache {
             "--no-cache"
-        } else if reads_files && cache.any(|record| record.keys.contains(&position)) {
-            "its files changed"
+        } else if cache.any(|record| record.keys.contains(&position)) {
+            if reads_files { "its files changed" } else { "its network or an earlier input changed" }
         } else if cache.any(|record| record.definition == self.definition) {
             "an earlier step changed"
         } else if cache.any(|record| record.description == self.title) {

@@ -138,7 +138,7 @@ pub fn daemon_unreachable_error(socket: &Path, error: &std::io::Error) -> Error 
     match error.kind() {
         ErrorKind::NotFound | ErrorKind::ConnectionRefused if is_lab => {
             Error::new(Code::Unavailable, format!("the lab node at {socket} is not running"))
-                .with_help("start it with `rswarm lab start NODE`, or switch nodes with `rswarm lab env`")
+                .with_help("start it with `rswarm lab start NODE` (`lab reset` if its daemon crashed), or switch nodes with `rswarm lab env`")
         }
         ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
             Error::new(Code::Unavailable, format!("no rswarm daemon is listening on {socket}")).with_help(

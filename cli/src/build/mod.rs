@@ -14,6 +14,8 @@ mod replies;
 mod session;
 mod shell;
 
+pub(crate) use session::explain_status;
+
 use crate::{Client, ExitStatus, Failure, pb};
 use anyhow::{Context as _, Result};
 use futures_util::stream::{FuturesUnordered, TryStreamExt as _};

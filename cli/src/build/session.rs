@@ -61,6 +61,11 @@ pub async fn run(
             }
             Output::ShellOutput(bytes) => shell.iter().for_each(|shell: &Shell| shell.write(&bytes)),
             Output::Result(result) => return Ok(result),
+            Output::Failure(mut failure) if shell.is_some() => {
+                // The output was shown before the shell.
+                failure.last_lines.clear();
+                bail!(Failure::general(source.explain(&failure)))
+            }
             Output::Failure(failure) => bail!(Failure::general(source.explain(&failure))),
         }
     }

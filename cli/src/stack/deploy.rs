@@ -114,6 +114,9 @@ pub async fn deploy(
             source.print_diagnostics(cx, &declared.diagnostics)?;
         }
     }
+    if !options.dry.is_enabled() {
+        builds.replicate(cx, &client).await?;
+    }
     builds.pin(&mut declared);
     let mut uploader =
         Uploader { cx, client: &mut client, deployed, on_conflict: options.on_conflict, bytes: 0 };

@@ -126,7 +126,7 @@ impl ImageWriter {
             store.put_manifest((&store.put_document(&config)?, config.len() as u64), &descriptors)?;
         let manifest = Manifest::parse("the new image", &store.read_verified_blob(&digest)?)?;
         let (mut record, _) = store.build_record("the new image", &manifest)?;
-        record.is_built = !tags.is_empty();
+        record.is_built = true;
         store.register_image(&digest, record, tags, None)
     }
 }

@@ -135,6 +135,7 @@ impl Store {
             condemned: false,
             is_loaded: false,
             is_built: false,
+            is_superseded: false,
         };
         let name = format!("{REPOSITORY}:{tag}").parse()?;
         Ok((name, manifest, record))

@@ -35,7 +35,7 @@ impl Store {
                 leased.contains(digest) || needed.iter().any(|name| resolves_to(&index, name, digest));
             let names = index.references.iter().filter(|(_, image)| *image == digest).map(|(name, _)| name);
             let user_names: Vec<Reference> = names.filter(|name| name.digest().is_none()).cloned().collect();
-            let is_superseded = record.is_built && user_names.is_empty();
+            let is_superseded = record.is_superseded && user_names.is_empty();
             let was_fetched = !record.is_loaded && !record.repo_digests.is_empty();
             if is_needed || !(is_superseded || was_fetched) || user_names.iter().any(is_builtin) {
                 continue;
@@ -52,8 +52,9 @@ impl Store {
     /// and the space that was freed.
     pub fn evict(&self, image: &Image) -> Result<(bool, SweepResult)> {
         let is_removed = self.update(|index| {
-            let is_unchanged = index.images.get(&image.digest).is_some_and(|it| it.is_built || !it.is_loaded)
-                && index.image(&image.digest) == *image;
+            let is_unchanged =
+                index.images.get(&image.digest).is_some_and(|it| it.is_superseded || !it.is_loaded)
+                    && index.image(&image.digest) == *image;
             if !is_unchanged || self.leases()?.values().any(|leased| *leased == image.digest) {
                 return Ok(false);
             }

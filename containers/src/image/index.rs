@@ -28,9 +28,12 @@ pub(super) struct ImageRecord {
     /// versions lack this flag, and indicate a loaded image only by an empty `repo_digests`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_loaded: bool,
-    /// The image was built and tagged on this machine. It may be evicted once its tags have moved to other images.
+    /// The image was built on this machine.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_built: bool,
+    /// A tag has moved from this built image to another one, so it may be evicted once it has none left.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_superseded: bool,
 }
 
 #[derive(Serialize, Deserialize, Clone, Debug)]
@@ -73,7 +76,10 @@ impl Index {
             let name = reference.without_digest();
             self.references.retain(|other, _| !other.is_tag_and_digest() || other.without_digest() != name);
         }
-        self.references.insert(reference, image);
+        let previous = self.references.insert(reference, image.clone()).filter(|previous| *previous != image);
+        if let Some(record) = previous.and_then(|previous| self.images.get_mut(&previous)) {
+            record.is_superseded = record.is_built;
+        }
     }
 
     /// The name of an image as users can type it.

@@ -418,6 +418,7 @@ impl Store {
             condemned: false,
             is_loaded: false,
             is_built: false,
+            is_superseded: false,
         };
         Ok((record, layers))
     }

@@ -243,7 +243,7 @@ impl Store {
             if !index.images.contains_key(&image.digest) {
                 return Err(Error::NotFound(image.digest.to_string()));
             }
-            index.references.insert(reference.clone(), image.digest.clone());
+            index.name(reference.clone(), image.digest.clone());
             Ok(())
         })
     }
@@ -503,6 +503,7 @@ impl Store {
             let stored = index.images.entry(manifest.clone()).or_insert(record);
             stored.is_loaded |= was_loaded || repo_digest.is_none();
             stored.condemned = false;
+            stored.is_superseded = false;
             stored.repo_digests.extend(repo_digest);
             for reference in references {
                 index.name(reference.clone(), manifest.clone());

@@ -269,6 +269,17 @@ impl pb::agent_server::Agent for NodeApi {
         Ok(Response::new(response.unwrap_or_default()))
     }
 
+    async fn copy_image(&self, request: Request<pb::CopyImageRequest>) -> Reply<pb::CopyImageResponse> {
+        let replicator = crate::blobs::ImageReplicator::new(
+            self.host.images.clone(),
+            self.host.registries.clone(),
+            std::sync::Arc::new(|| None),
+        );
+        let copied = replicator.copy_from_peers(&request.get_ref().reference).await;
+        copied.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        Ok(Response::new(pb::CopyImageResponse {}))
+    }
+
     async fn measure_volumes(
         &self,
         request: Request<pb::MeasureVolumesRequest>,

@@ -1,6 +1,7 @@
 //! The gRPC service `Builds`. Every node serves it to its local clients, with or without a cluster.
 
 mod node;
+mod replicate;
 
 use crate::membership::Daemon;
 use crate::rpc::{Reply, Stream, stream_from_channel};
@@ -59,6 +60,13 @@ impl Builds for BuildService {
                 .await;
         });
         Ok(Response::new(stream_from_channel(receiver)))
+    }
+
+    async fn replicate(&self, request: Request<pb::CopyImageRequest>) -> Reply<pb::CopyImageResponse> {
+        let member = self.daemon.member()?;
+        let copied = replicate::to_second_manager(&member, request.into_inner()).await;
+        copied.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
+        Ok(Response::new(pb::CopyImageResponse {}))
     }
 
     async fn list_cache(&self, _: Request<pb::ListBuildCacheRequest>) -> Reply<pb::BuildCacheRecords> {

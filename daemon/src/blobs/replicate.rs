@@ -70,6 +70,21 @@ impl ImageReplicator {
         self.images.retain_for_services(None);
     }
 
+    /// Copies a single-platform image that no service uses yet, without moving its tag.
+    pub async fn copy_from_peers(&self, reference: &str) -> Result<(), Error> {
+        let wanted = WantedImage {
+            reference: reference.parse()?,
+            has_name: false,
+            is_current: false,
+            platform: Platform::host(),
+        };
+        let (images, query) = (self.images.clone(), [(wanted.reference.clone(), false)]);
+        match crate::background::spawn_blocking(move || images.find_missing_images(&query)).await {
+            Ok(Ok(missing)) if missing.is_empty() => Ok(()),
+            _ => self.fetch_image(&wanted).await.map(drop),
+        }
+    }
+
     async fn replicate_loop(&self) {
         // Images that could not be copied, with each image's next retry time and backoff.
         let mut failed: BTreeMap<Reference, (Instant, Duration)> = BTreeMap::new();

@@ -32,7 +32,7 @@ impl RetryState {
         }
         if self.failing_since.get_or_insert_with(Instant::now).elapsed() > CONTACT_TIMEOUT {
             let what = format!(
-                "the request was accepted, but its outcome is not known: {}",
+                "the request was accepted, but its outcome is not known: lost contact with the cluster: {}",
                 failure_from_status(status)
             );
             return Err(Failure::new(ExitStatus::TimedOut, what).with_help("see `rswarm status`"));

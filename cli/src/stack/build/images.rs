@@ -34,13 +34,17 @@ impl BuiltImage {
         Self { name: name.to_owned(), digest: digest.to_owned(), platforms, node: node.to_owned() }
     }
 
+    pub(super) fn reference(&self) -> String {
+        format!("{}@{}", self.name, self.digest)
+    }
+
     /// Pins a service to this image. The managers do not look up a digest, so the platform is set here too.
     pub(super) fn apply(&self, spec: &mut ServiceSpec) {
         spec.labels.insert(BUILT_ON_LABEL.to_owned(), self.node.clone());
         let task = Arc::make_mut(&mut spec.task);
         task.placement.platforms.clone_from(&self.platforms);
         if let Some(container) = task.containers.first_mut() {
-            container.image = format!("{}@{}", self.name, self.digest);
+            container.image = self.reference();
         }
     }
 
@@ -68,7 +72,8 @@ impl DeployedImages {
     }
 
     /// The last build of `name`, if the stack runs a built image of that name. On the node that built it, the tag is
-    /// current, so `compose build` followed by `up` deploys the new image. Another node's tag may be older.
+    /// current, so `compose build` followed by `up` deploys the new image. Elsewhere, the tag counts only if
+    /// its image is newer than the deployed one.
     pub(super) async fn find(
         &self,
         client: &mut Client,
@@ -77,7 +82,15 @@ impl DeployedImages {
     ) -> Result<Option<BuiltImage>> {
         let mut images = self.by_service.get(service).into_iter().chain(self.by_service.values());
         let Some(deployed) = images.find(|image| image.name == name) else { return Ok(None) };
-        let tagged = if deployed.node == self.node { self.find_tagged(client, name).await? } else { None };
+        let mut tagged = self.find_tagged(client, name).await?;
+        if !self.is_built_here(deployed) {
+            let listed = client.local.list_images(pb::ListImagesRequest {}).await.into_message()?.images;
+            let created = |built: &BuiltImage| {
+                Some(listed.iter().find(|image| image.digest == built.digest)?.created_at_ms)
+            };
+            tagged = tagged
+                .filter(|tagged| created(tagged).zip(created(deployed)).is_some_and(|(new, old)| new > old));
+        }
         Ok(tagged.filter(|tagged| tagged.digest != deployed.digest).or_else(|| Some(deployed.clone())))
     }
 
@@ -92,6 +105,10 @@ impl DeployedImages {
             None => self.find_tagged(client, name).await,
             found => Ok(found),
         }
+    }
+
+    pub(super) fn is_built_here(&self, image: &BuiltImage) -> bool {
+        image.node == self.node
     }
 
     /// Represents an image that does not exist yet.

@@ -2,7 +2,7 @@
 
 use crate::build::{self, Dockerfile, Job, Progress, run_jobs};
 use crate::stack::source::ProjectSource;
-use crate::{Client, pb};
+use crate::{Client, IntoMessage as _, pb};
 use anyhow::Result;
 use rswarm_control::spelling::sanitize_for_display;
 use rswarm_dockerfile::GitUrl;
@@ -29,7 +29,8 @@ pub(super) fn plan<'a>(
     Ok(order)
 }
 
-/// Runs the builds of a valid order. Returns their results by image name.
+/// Runs the builds of a valid order. Returns their results by image name. Tags move only if all builds succeed,
+/// because a later deployment without `--build` follows them.
 pub(super) async fn run(
     client: &Client,
     directory: &Path,
@@ -39,11 +40,17 @@ pub(super) async fn run(
 ) -> Result<BTreeMap<String, pb::BuildResult>> {
     let mut results = BTreeMap::<String, pb::BuildResult>::new();
     for round in &order.rounds {
-        let image_of =
-            |service: &str| format!("{}@{}", all[service].image, results[&all[service].image].digest);
+        let image_of = |service: &str| results[&all[service].image].digest.clone();
         let jobs = round.iter().map(|group| job(directory, group, image_of)).collect();
         for (group, result) in round.iter().zip(run_jobs(client, jobs, progress).await?) {
             results.extend(group.iter().map(|build| (build.image.clone(), result.clone())));
+        }
+    }
+    for build in order.builds() {
+        for name in build.names() {
+            let request =
+                pb::TagImageRequest { source: results[&build.image].digest.clone(), target: name.clone() };
+            client.local.clone().tag_image(request).await.into_message()?;
         }
     }
     Ok(results)
@@ -115,15 +122,14 @@ fn job(directory: &Path, group: &[&Build], image_of: impl Fn(&str) -> String) ->
         contexts: spec.additional_contexts.iter().map(|(name, it)| (name.clone(), additional(it))).collect(),
         secrets: spec.secrets.iter().map(|(id, it)| (id.clone(), secret(it))).collect(),
         ssh: spec.ssh.iter().map(|(id, path)| (id.clone(), path.as_deref().map(resolve))).collect(),
-        start: start(spec.clone(), group.iter().flat_map(|build| build.names()).cloned().collect()),
+        start: start(spec.clone()),
     }
 }
 
-fn start(spec: BuildSpec, tags: BTreeSet<String>) -> pb::BuildStart {
+fn start(spec: BuildSpec) -> pb::BuildStart {
     let hosts = spec.extra_hosts.into_iter();
     let ulimits = spec.ulimits.into_iter();
     pb::BuildStart {
-        tags: tags.into_iter().collect(),
         target: spec.target,
         args: spec.args.into_iter().collect(),
         labels: spec.labels.into_iter().collect(),

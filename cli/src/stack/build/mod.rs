@@ -14,6 +14,7 @@ use rswarm_control::spelling::sanitize_for_display;
 use rswarm_formats::build::{Build, BuildOrder};
 use rswarm_formats::files::{Declared, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
 
 /// Which services a deployment builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,7 +99,10 @@ impl<'a> ProjectBuilds<'a> {
             };
             if let Some(own) = own.filter(|own| own.has_image) {
                 let [key, image] = [&own.key, image].map(|text| sanitize_for_display(text));
-                notes.push(match found {
+                notes.push(match &found {
+                    Some(found) if !deployed.is_built_here(found) => format!(
+                        "Note: {key} keeps the {image} that another node built; add `--build` to build and deploy it from here"
+                    ),
                     Some(_) => format!(
                         "Note: {key} uses the last build of {image}; add `--build` to rebuild it, or \
                          `--resolve-image always` to use the registry's image"
@@ -152,6 +156,27 @@ impl<'a> ProjectBuilds<'a> {
             self.images.insert(service.clone(), found);
         }
         Ok(warnings)
+    }
+
+    /// Waits until a second manager has each image, so that the update does not depend on this node.
+    pub(super) async fn replicate(&self, cx: &mut Context, client: &Client) -> Result<()> {
+        for reference in self.images.values().map(BuiltImage::reference).collect::<BTreeSet<_>>() {
+            let (name, mut builds) =
+                (reference.split('@').next().unwrap_or_default().to_owned(), client.builds());
+            let mut copy = std::pin::pin!(builds.replicate(pb::CopyImageRequest { reference }));
+            let copied = match tokio::time::timeout(std::time::Duration::from_secs(2), &mut copy).await {
+                Ok(copied) => copied,
+                Err(_) => {
+                    writeln!(cx.err, "Copying {name} to another manager")?;
+                    copy.await
+                }
+            };
+            if let Err(status) = copied {
+                let cause = crate::build::explain_status(&status);
+                cx.print_warnings(&[format!("this node may have the only copy of {name}, so keep it running during the update: {cause}")])?;
+            }
+        }
+        Ok(())
     }
 
     /// Puts the images into the services.

@@ -114,7 +114,7 @@ fn describe(image: &Image) -> BTreeSet<String> {
             // buildah moves an inherited variable when it is set again.
             lines.extend(variables.iter().map(|variable| format!("Env: {variable}")));
         } else if key == "WorkingDir" && value == "/" {
- // Like BuildKit, rswarm spells out this default for `scratch`.
+            // Like BuildKit, rswarm spells out this default for `scratch`.
         } else if !unset.contains(value) && !CONTAINER_FIELDS.contains(&key) {
             let mut value = value.clone();
             value.sort_all_objects();

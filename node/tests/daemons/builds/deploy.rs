@@ -21,6 +21,7 @@ fn projects_are_built_and_deployed() {
     on_manager(&[
         only_a_successful_build_with_new_files_updates_services,
         a_service_with_an_image_is_built_only_on_request,
+        no_tag_moves_unless_all_builds_succeed,
         a_laptop_builds_and_inspects_over_ssh,
     ]);
 }
@@ -67,6 +68,34 @@ fn a_service_with_an_image_is_built_only_on_request(project: &Project<'_>) {
     wait_for_version(project.node, 8081, "existing");
     project.sh("rswarm stack deploy -d --build -c compose.yaml both").success();
     wait_for_version(project.node, 8081, "built");
+}
+
+fn no_tag_moves_unless_all_builds_succeed(project: &Project<'_>) {
+    let compose = r#"services:
+      a: {image: first, build: {dockerfile_inline: "FROM base\nCOPY check /"}}
+      b: {build: {dockerfile_inline: "FROM a\nRUN sh check", additional_contexts: {a: "service:a"}}}"#;
+    project.write("compose.yaml", compose);
+    project.sh("echo true >check; rswarm compose build").success();
+    let before = project.sh("rswarm image inspect first").success();
+    assert_failed(&project.sh("echo exit 7 >check; rswarm compose build"), &["code 7"]);
+    assert_eq!(project.sh("rswarm image inspect first").success(), before);
+}
+
+#[test]
+fn a_second_manager_has_the_image_before_it_is_deployed_and_can_deploy_the_next() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 2, 0);
+    let deploy = |node: &Node<'_>, version: &str, script: &str| {
+        let project = Project::new(node);
+        project.write("compose.yaml", "services: {web: {image: app, build: ., deploy: {replicas: 0}}}");
+        project.write("Dockerfile", format!("FROM rswarm/demo\nWORKDIR /{version}"));
+        project.sh(script).success()
+    };
+    let first = deploy(&nodes[0], "one", "rswarm compose build; rswarm up -d --build >&2");
+    nodes[1].rswarm(&["image", "inspect", first.trim()]).success();
+    let second = deploy(&nodes[1], "two", "rswarm compose build; rswarm up -d >&2");
+    let service = deploy(&nodes[0], "one", "rswarm up -d >&2; rswarm service inspect shop_web");
+    assert!(service.contains(second.trim()), "{service}");
 }
 
 #[track_caller]
