@@ -4,6 +4,7 @@
 use crate::{Client, IntoMessage, pb};
 use anyhow::Result;
 use rswarm_client::decode_all;
+use rswarm_control::Timestamp;
 use rswarm_control::images::BUILT_ON_LABEL;
 use rswarm_control::model::{Platform, Service, ServiceSpec};
 use rswarm_formats::build::canonical_name;
@@ -23,7 +24,8 @@ pub(super) struct BuiltImage {
 pub(super) struct DeployedImages {
     /// The ID of the node that the client is connected to.
     node: String,
-    by_service: BTreeMap<String, BuiltImage>,
+    /// With the time of the service's last change.
+    by_service: BTreeMap<String, (BuiltImage, Timestamp)>,
 }
 
 impl BuiltImage {
@@ -65,15 +67,17 @@ impl DeployedImages {
                 Some(set) => decode_all(client.services(&set.services).await?.services)?,
                 None => Vec::new(),
             };
-        let specs = services.iter().map(Service::desired_spec);
-        let by_service =
-            specs.filter_map(|spec| Some((spec.name.clone(), BuiltImage::from_spec(spec)?))).collect();
+        let built = |service: &Service| {
+            let spec = service.desired_spec();
+            Some((spec.name.clone(), (BuiltImage::from_spec(spec)?, service.meta.updated_at)))
+        };
+        let by_service = services.iter().filter_map(built).collect();
         Ok(Self { node: client.brief_status().await?.node_id, by_service })
     }
 
     /// The last build of `name`, if the stack runs a built image of that name. On the node that built it, the tag is
     /// current, so `compose build` followed by `up` deploys the new image. Elsewhere, the tag counts only if
-    /// its image is newer than the deployed one.
+    /// its image was created after the deployment, which may have gone back to an older image on purpose.
     pub(super) async fn find(
         &self,
         client: &mut Client,
@@ -81,15 +85,18 @@ impl DeployedImages {
         name: &str,
     ) -> Result<Option<BuiltImage>> {
         let mut images = self.by_service.get(service).into_iter().chain(self.by_service.values());
-        let Some(deployed) = images.find(|image| image.name == name) else { return Ok(None) };
+        let Some((deployed, updated_at)) = images.find(|(image, _)| image.name == name) else {
+            return Ok(None);
+        };
         let mut tagged = self.find_tagged(client, name).await?;
         if !self.is_built_here(deployed) {
             let listed = client.local.list_images(pb::ListImagesRequest {}).await.into_message()?.images;
             let created = |built: &BuiltImage| {
                 Some(listed.iter().find(|image| image.digest == built.digest)?.created_at_ms)
             };
-            tagged = tagged
-                .filter(|tagged| created(tagged).zip(created(deployed)).is_some_and(|(new, old)| new > old));
+            tagged = tagged.filter(|tagged| {
+                created(tagged).zip(created(deployed)).is_some_and(|(new, old)| new > old.max(updated_at.0))
+            });
         }
         Ok(tagged.filter(|tagged| tagged.digest != deployed.digest).or_else(|| Some(deployed.clone())))
     }

@@ -94,8 +94,11 @@ fn a_second_manager_has_the_image_before_it_is_deployed_and_can_deploy_the_next(
     let first = deploy(&nodes[0], "one", "rswarm compose build; rswarm up -d --build >&2");
     nodes[1].rswarm(&["image", "inspect", first.trim()]).success();
     let second = deploy(&nodes[1], "two", "rswarm compose build; rswarm up -d >&2");
-    let service = deploy(&nodes[0], "one", "rswarm up -d >&2; rswarm service inspect shop_web");
-    assert!(service.contains(second.trim()), "{service}");
+    let redeploy = "rswarm up -d >&2; rswarm service inspect --format '{{.Spec.TaskTemplate.ContainerSpec.Image}}' shop_web";
+    let service = deploy(&nodes[0], "one", redeploy);
+    assert_eq!(service, second);
+    deploy(&nodes[0], "one", "rswarm up -d --build");
+    assert_eq!(deploy(&nodes[1], "one", redeploy), first, "a revert stays in effect");
 }
 
 #[track_caller]
