@@ -110,6 +110,9 @@ pub fn exec_program(program: &ProcessLaunch<'_>) -> Result<()> {
     let mut user = User::find(Path::new("/"), program.user, program.supplementary_groups)?;
     if sys::maps_only_root() {
         user.restrict_to_root(program.supplementary_groups)?;
+    } else if !process.no_new_privileges && user.uid != 0 && !user.groups.contains(&user.gid) {
+        // Otherwise a setgid program could drop the primary group (CVE-2022-36109).
+        user.groups.push(user.gid);
     }
     take_stdio(program, &user)?;
     // SAFETY: calls on this process only, with plain integers.

@@ -10,6 +10,7 @@ use super::{Project, on_manager};
 fn mounts_work_and_leave_nothing_in_the_image() {
     on_manager(&[
         a_secret_is_in_no_layer_history_or_log,
+        a_setgid_program_cannot_drop_the_primary_group,
         a_cluster_secret_can_be_mounted,
         a_cache_mount_is_shared_by_id_between_builds,
         writes_to_bind_and_tmpfs_mounts_are_discarded,
@@ -17,6 +18,11 @@ fn mounts_work_and_leave_nothing_in_the_image() {
         the_ssh_agent_of_the_client_is_forwarded,
         a_link_at_resolv_conf_is_kept,
     ]);
+}
+
+fn a_setgid_program_cannot_drop_the_primary_group(project: &Project<'_>) {
+    project.build("", "FROM base\nUSER 7:8\nRUN while read key value; do [ $key != Groups: ] || echo $value; done </proc/self/status >/tmp/groups");
+    assert_eq!(project.image().text("tmp/groups"), "8\n");
 }
 
 fn a_secret_is_in_no_layer_history_or_log(project: &Project<'_>) {
