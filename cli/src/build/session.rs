@@ -74,10 +74,8 @@ pub async fn run(
 /// The failure for an error from the `Builds` service.
 pub fn explain_status(status: &Status) -> Failure {
     match status.code() {
-        Code::Unimplemented if status.message().is_empty() => {
-            Failure::general("the daemon is too old to build images")
-                .with_help("upgrade rswarm on the node and restart its daemon; see `rswarm version`")
-        }
+        Code::Unimplemented => Failure::general("the daemon is too old to build images")
+            .with_help("upgrade rswarm on the node and restart its daemon; see `rswarm version`"),
         // Only transport errors have a source.
         _ if status.source().is_some() => connection_lost(),
         _ => failure_from_status(status),

@@ -64,8 +64,9 @@ fn check_unused_args(build: &Build, file: &Dockerfile, nodes: &[Node], warnings:
         written.chain(nodes.iter().flat_map(|node| &node.triggers)).flat_map(arg_names).collect();
     let candidates: Vec<_> = declared.iter().copied().take(CANDIDATES_MAX).collect();
     for name in build.options.args.keys() {
-        let is_predefined =
-            args::is_proxy(name) || name == args::SOURCE_DATE_EPOCH || build.globals.get(name).is_some();
+        let is_predefined = args::is_proxy(name)
+            || [args::SOURCE_DATE_EPOCH, "BUILDKIT_CONTEXT_KEEP_GIT_DIR"].contains(&name.as_str())
+            || build.globals.get(name).is_some();
         if is_predefined || declared.contains(name.as_str()) || warnings.is_full() {
             continue;
         }

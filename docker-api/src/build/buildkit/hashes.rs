@@ -41,11 +41,15 @@ fn insert([current, previous]: &mut Generations, key: Key, hash: [u8; 32]) {
     }
 }
 
-/// Without a shared key, the files of different clients cannot be told apart.
+/// Without a shared key, the files of different clients cannot be told apart. A time in whole seconds was set by a tool,
+/// which may have given it to other contents too.
 fn key(shared_key: &str, file: &Stat) -> Option<Key> {
     let prefix = format!("{shared_key:?} {} {} ", file.size, file.modified_ns);
     let hash = digest(&SHA256, &[prefix.as_bytes(), &file.path].concat());
-    hash.as_ref().first_chunk().copied().filter(|_| !shared_key.is_empty())
+    hash.as_ref()
+        .first_chunk()
+        .copied()
+        .filter(|_| !shared_key.is_empty() && file.modified_ns % 1_000_000_000 != 0)
 }
 
 #[cfg(test)]
@@ -63,6 +67,8 @@ mod tests {
         let (cache, hash) = (HashCache::default(), digest(&SHA256, b"x"));
         cache.insert("app", &file("a", 1, 1), hash);
         cache.insert("", &file("a", 1, 1), hash);
+        cache.insert("app", &file("a", 1, 0), hash);
+        assert!(cache.get("app", &file("a", 1, 0)).is_empty(), "a normalized time says nothing");
         assert_eq!(cache.get("app", &file("a", 1, 1)), hash.as_ref());
         for (key, path, size, time) in
             [("", "a", 1, 1), ("web", "a", 1, 1), ("app", "b", 1, 1), ("app", "a", 2, 1), ("app", "a", 1, 2)]
