@@ -3,7 +3,6 @@
 //! Parsers take text, names and variables, and return objects with per-field diagnostics; renderers do the reverse. The
 //! crate deliberately has no access to the disk, network, clock or environment, which `clippy.toml` enforces.
 
-pub mod build;
 pub mod compose;
 pub mod docker;
 pub mod draft;

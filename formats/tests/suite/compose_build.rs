@@ -1,8 +1,8 @@
 //! Tests `build` sections, and the order in which they are built.
 
 use rswarm_control::model::{RedactedBytes, Ulimit};
-use rswarm_formats::build::{AdditionalContext, BuildOrder, BuildSpec, Context, Secret};
 use rswarm_formats::compose::{Options, read};
+use rswarm_formats::files::build::{AdditionalContext, BuildOrder, BuildSpec, Context, Secret};
 use rswarm_formats::files::{Declared, Files, Outcome, ReadResult};
 use std::collections::BTreeMap;
 

@@ -9,8 +9,8 @@ use crate::up::ProjectOptions;
 use crate::{Context, Failure};
 use anyhow::{Context as _, Result};
 use rswarm_control::spelling::sanitize_for_display;
-use rswarm_formats::build::{BuildOrder, BuildSpec};
 use rswarm_formats::compose::{Project, service_name};
+use rswarm_formats::files::build::{BuildOrder, BuildSpec};
 use std::collections::BTreeSet;
 use std::io::Write as _;
 

@@ -7,7 +7,7 @@ use rswarm_client::decode_all;
 use rswarm_control::Timestamp;
 use rswarm_control::images::BUILT_ON_LABEL;
 use rswarm_control::model::{Platform, Service, ServiceSpec};
-use rswarm_formats::build::canonical_name;
+use rswarm_formats::files::build::canonical_name;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

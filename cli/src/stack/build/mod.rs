@@ -11,7 +11,7 @@ use crate::{Client, Context, Failure, pb};
 use anyhow::Result;
 use images::{BuiltImage, DeployedImages, image_name};
 use rswarm_control::spelling::sanitize_for_display;
-use rswarm_formats::build::{Build, BuildOrder};
+use rswarm_formats::files::build::{Build, BuildOrder};
 use rswarm_formats::files::{Declared, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;

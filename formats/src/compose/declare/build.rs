@@ -6,9 +6,9 @@ use super::{
     Applied, Cursor, Key, Noted, Only, Rejected, build_secrets, env, handled_elsewhere, parse_object,
     sanitize_for_display,
 };
-use crate::build::{AdditionalContext, Build, BuildSpec, Context, canonical_name};
 use crate::compose::load::{is_remote_context, normalize_path};
 use crate::files::Outcome;
+use crate::files::build::{AdditionalContext, Build, BuildSpec, Context, canonical_name};
 
 pub(super) const BUILD_KEYS: &[Key<BuildSpec>] = &[
     (

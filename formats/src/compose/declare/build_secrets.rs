@@ -4,8 +4,8 @@ use super::contents::redacted_bytes;
 use super::cursor::ParseContext;
 use super::objects::name_and_external;
 use super::{Applied, Cursor, Key, Noted, handled_elsewhere, parse_object, sanitize_for_display};
-use crate::build::{BuildSpec, Secret};
 use crate::compose::tree::Node;
+use crate::files::build::{BuildSpec, Secret};
 use rswarm_control::spelling::typo_hint;
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
 //! The `build` sections of a Compose project, and the order in which they are built.
 
-use crate::files::{Diagnostic, Outcome};
+use super::{Diagnostic, Outcome};
 use rswarm_control::model::{
     Condition, Dependencies, RedactedBytes, Ulimit, dependency_order, find_cycle_through,
 };

@@ -1,8 +1,10 @@
 //! Whole files that declare a set of objects. Each format has a function from [`Files`] to [`Declared`].
 
-use crate::build::Build;
+pub mod build;
+
 use crate::draft::{ContentDraft, ServiceDraft};
 use crate::note::FieldPath;
+use build::Build;
 use rswarm_control::admission::NetworkSpec;
 use rswarm_control::model::Mount;
 use std::collections::{BTreeMap, BTreeSet};
