@@ -1195,6 +1195,13 @@ fn the_feature_level_rises_with_the_last_upgrade_and_older_managers_are_then_rej
             let before = ["env", "RSWARM_LEVEL_MAX=1", "rswarm"];
             cluster.lab.node(nodes[node]).exec(&[&before[..], args, &["--state-dir", &state[node]]].concat())
         };
+        // Unlike `Cluster::write`, this has no short timeout, because it is not retried.
+        let write = |node: &str, name: &str| {
+            cluster.ok(
+                node,
+                &["service", "create", "--detach", "--name", name, "--replicas", "0", "rswarm/demo"],
+            )
+        };
         let level = |node: &str| cluster.ok(node, &["status", "--format", "{{.Level}}"]);
         run_old_version(0, &["init", "--advertise-addr", &first])?.ok()?;
         let token = cluster.ok("n1", &["join-token", "-q", "manager"])?;
@@ -1205,7 +1212,7 @@ fn the_feature_level_rises_with_the_last_upgrade_and_older_managers_are_then_rej
         // Each manager accepts writes, also while a newer one leads, and the log gets no entries that the
         // older ones do not know.
         for node in &nodes[..3] {
-            cluster.write(node, &format!("by-{node}"))?;
+            write(node, &format!("by-{node}"))?;
         }
         ensure!(level("n1")?.trim() == "1" && level("n3")?.trim() == "1", "two managers run the old version");
         stop_daemon(cluster, "n1")?;
@@ -1222,7 +1229,7 @@ fn the_feature_level_rises_with_the_last_upgrade_and_older_managers_are_then_rej
             eventually(&format!("{node} knows that all are upgraded"), 20, || {
                 Ok(level(node)?.trim() == rswarm_control::level::LATEST.to_string())
             })?;
-            cluster.write(node, &format!("again-by-{node}"))?;
+            write(node, &format!("again-by-{node}"))?;
         }
 
         let rejected = run_old_version(3, &join)?;
