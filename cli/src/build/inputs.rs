@@ -216,7 +216,12 @@ impl Scope<'_> {
     }
 
     fn read_rules(self, path: &Path) -> Result<Option<IgnoreRules>> {
-        let rules = self.read(path)?.map(|text| IgnoreRules::parse(&text)).transpose();
+        let text = self.read(path)?;
+        // Building without the rules would upload the files that they were meant to keep out.
+        let is_broken =
+            text.is_none() && matches!(self, Self::Local(directory) if directory.join(path).is_symlink());
+        ensure!(!is_broken, "{} is a link to a file that does not exist: fix or remove it", path.display());
+        let rules = text.map(|text| IgnoreRules::parse(&text)).transpose();
         rules.map_err(|error| anyhow!("{}:{}: {}", path.display(), error.lines.first.max(1), error.message))
     }
 }
@@ -254,6 +259,15 @@ mod tests {
             };
             assert!(found.starts_with(expected), "{file}: {found}");
         }
+    }
+
+    #[test]
+    fn a_broken_link_to_the_ignore_file_is_an_error() {
+        let temp = tempfile::tempdir().unwrap();
+        std::fs::write(temp.path().join("Dockerfile"), "").unwrap();
+        std::os::unix::fs::symlink("missing", temp.path().join(".dockerignore")).unwrap();
+        let error = open_context(Source::Local(temp.path().into()), Dockerfile::Default).err().unwrap();
+        assert!(error.to_string().starts_with(".dockerignore is a link"), "{error}");
     }
 
     #[tokio::test]

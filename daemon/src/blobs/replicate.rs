@@ -17,6 +17,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The delay after a change, so that several changes are handled together.
 const DEBOUNCE: Duration = Duration::from_millis(300);
+/// How long to look for a new image. A node that has just restarted is not offered as a source until it is ready.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a worker checks whether it has become a manager.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The initial and maximum retry delay after an image could not be copied.
@@ -80,8 +82,18 @@ impl ImageReplicator {
         };
         let (images, query) = (self.images.clone(), [(wanted.reference.clone(), false)]);
         match crate::background::spawn_blocking(move || images.find_missing_images(&query)).await {
-            Ok(Ok(missing)) if missing.is_empty() => Ok(()),
-            _ => self.fetch_image(&wanted).await.map(drop),
+            Ok(Ok(missing)) if missing.is_empty() => return Ok(()),
+            _ => {}
+        }
+        let deadline = Instant::now() + SOURCE_TIMEOUT;
+        loop {
+            match self.fetch_image(&wanted).await {
+                Err(Error::NotFound(_)) if Instant::now() < deadline => tokio::time::sleep(DEBOUNCE).await,
+                Err(Error::NotFound(what)) => {
+                    return Err(Error::Refused { what, why: "no reachable node has it".into() });
+                }
+                copied => return copied.map(drop),
+            }
         }
     }
 
