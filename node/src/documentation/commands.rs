@@ -10,7 +10,16 @@ use rswarm_formats::short;
 use std::collections::BTreeSet;
 
 /// Docker options that the documentation lists as unsupported.
-const UNSUPPORTED_OPTIONS: [&str; 2] = ["--credential-spec", "--isolation"];
+const UNSUPPORTED_OPTIONS: [&str; 8] = [
+    "--cache-from",
+    "--cache-to",
+    "--call",
+    "--cpu-shares",
+    "--cpuset-cpus",
+    "--credential-spec",
+    "--isolation",
+    "--squash",
+];
 
 #[test]
 fn the_documentation_names_only_commands_and_options_that_exist() {
