@@ -3,10 +3,10 @@
 use crate::service::logs::LogOptions;
 use crate::service::ps::{self, PsOptions};
 use crate::stack::build::command::ComposeBuild;
+use crate::stack::project_options::ProjectOptions;
 use crate::stack::short_names;
 use crate::stack::source::FileOptions;
 use crate::task::exec::{ExecOptions, StreamOptions};
-use crate::up::ProjectOptions;
 use crate::{Context, pb};
 use anyhow::Result;
 use rswarm_control::model::Task;

@@ -1,10 +1,10 @@
 //! `rswarm down`, as `docker compose down`
 
 use crate::service::wait;
+use crate::stack::project_options::ProjectOptions;
 use crate::stack::rm::remove;
 use crate::stack::source::FileOptions;
 use crate::stack::volumes;
-use crate::up::ProjectOptions;
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::Result;
 

@@ -3,9 +3,9 @@
 use crate::Context;
 use crate::service::update::{find, send};
 use crate::service::wait::{self, WaitTarget};
+use crate::stack::project_options::ProjectOptions;
 use crate::stack::short_names;
 use crate::stack::source::FileOptions;
-use crate::up::ProjectOptions;
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 use std::sync::Arc;

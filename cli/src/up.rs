@@ -3,13 +3,11 @@
 use crate::Context;
 use crate::stack::build::BuildPolicy;
 use crate::stack::deploy::{DeployOptions, deploy};
-use crate::stack::project::validate_name;
+use crate::stack::project_options::ProjectOptions;
 use crate::stack::request::DeployMode;
-use crate::stack::source::{FileOptions, ProjectSource};
 use anyhow::Result;
 use rswarm_control::model::ComposeProject;
 use rswarm_formats::compose::service_name;
-use std::path::PathBuf;
 use std::time::Duration;
 
 /// Deploy the Compose project in this directory and wait until it is running
@@ -45,18 +43,6 @@ pub struct Up {
     options: DeployOptions,
 }
 
-/// The options that name a project.
-#[derive(Debug, clap::Args)]
-pub struct ProjectOptions {
-    /// Compose file, or `-` for standard input; several are merged [default: COMPOSE_FILE, or compose.yaml and
-    /// compose.override.yaml, in this or a parent directory]
-    #[arg(short = 'f', long = "file", value_name = "FILE")]
-    files: Vec<PathBuf>,
-    /// Name of the project [default: COMPOSE_PROJECT_NAME, `name:` in the file, or the name of its directory]
-    #[arg(short = 'p', long = "project-name", global = true, value_name = "NAME")]
-    name: Option<String>,
-}
-
 impl Up {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         if self.waits || self.wait_timeout.is_some() {
@@ -75,56 +61,5 @@ impl Up {
         };
         let policy = if self.no_build { BuildPolicy::Never } else { BuildPolicy::Required };
         deploy(cx, source, &name, mode, policy, &self.options).await
-    }
-}
-
-impl ProjectOptions {
-    /// Whether the command line names a project.
-    pub fn is_named(&self) -> bool {
-        self.name.is_some() || !self.files.is_empty()
-    }
-
-    /// The project's files and name. The `services` are enabled regardless of their profiles.
-    pub fn open(
-        &self,
-        cx: &mut Context,
-        options: &FileOptions,
-        services: &[String],
-    ) -> Result<(ProjectSource, String)> {
-        let mut source = ProjectSource::open(&self.files, options)?;
-        source.enable_services(services);
-        let name = match &self.name {
-            Some(name) => validate_name(name)?.to_owned(),
-            None => source.name(cx)?,
-        };
-        Ok((source, name))
-    }
-
-    /// The name of the project. Files are read only if it is not given.
-    pub fn name(&self, cx: &mut Context, options: &FileOptions) -> Result<String> {
-        match &self.name {
-            Some(name) => Ok(validate_name(name)?.to_owned()),
-            None => ProjectSource::open(&self.files, options)?.name(cx),
-        }
-    }
-
-    /// The volumes that the project's files declare as external, if there are any files.
-    pub fn external_volumes(
-        &self,
-        cx: &mut Context,
-        options: &FileOptions,
-        name: &str,
-    ) -> Result<Vec<String>> {
-        let mut source = match ProjectSource::open(&self.files, options) {
-            Err(_) if self.files.is_empty() => return Ok(Vec::new()),
-            opened => opened?,
-        };
-        let declared = source.read(name)?;
-        // A rejected key does not matter here, but an unreadable file could declare any volume.
-        if declared.name.is_none() {
-            source.print_diagnostics(cx, &declared.diagnostics)?;
-        }
-        let external = declared.external.into_iter();
-        Ok(external.filter(|(kind, _)| *kind == "volume").map(|(_, name)| name).collect())
     }
 }

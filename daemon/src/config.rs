@@ -193,7 +193,7 @@ fn parse_size(key: &str, text: Option<String>) -> Result<Option<u64>> {
 }
 
 fn build_memory_bytes(configured: Option<String>) -> Result<u64> {
-    let default = || (crate::machine::memory_bytes() / 2).max(512 << 20);
+    let default = || (crate::machine_load::memory_total_and_used().0 / 2).max(512 << 20);
     let bytes = parse_size("build-memory", configured)?.unwrap_or_else(default);
     anyhow::ensure!(bytes >= 6 << 20, "build-memory must be at least 6m");
     Ok(bytes)

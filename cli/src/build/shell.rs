@@ -1,7 +1,7 @@
 //! Connects this terminal to the shell that `--shell` opens in a failed step.
 
+use crate::output::raw_mode::{RawModeGuard, window_size};
 use crate::pb;
-use crate::task::exec::{RawModeGuard, window_size};
 use pb::build_input::Kind as Input;
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use tokio::signal::unix::{SignalKind, signal};

@@ -1,6 +1,6 @@
 //! The terminal. Ratatui writes only the cells that have changed, which suits a slow connection.
 
-use crate::task::exec::{RawModeGuard, window_size};
+use crate::output::raw_mode::{RawModeGuard, window_size};
 use ratatui::backend::CrosstermBackend;
 use ratatui::crossterm::terminal::{EnterAlternateScreen, LeaveAlternateScreen};
 use ratatui::crossterm::{cursor, execute};

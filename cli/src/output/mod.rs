@@ -5,6 +5,7 @@ pub mod inspect;
 pub mod listing;
 pub mod order;
 pub mod progress;
+pub(crate) mod raw_mode;
 pub mod table;
 pub mod template;
 pub mod terminal;

@@ -10,6 +10,7 @@ mod deployed;
 pub mod history;
 pub mod ls;
 pub mod project;
+pub mod project_options;
 pub mod ps;
 pub mod request;
 pub mod rm;

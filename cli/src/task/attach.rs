@@ -1,8 +1,9 @@
 //! `rswarm attach web.1`
 
-use super::exec::{RawModeGuard, resize, window_size};
+use super::exec::resize;
 use super::input::{FlowControlCredit, forward_stdin};
 use super::{input_message, open_task_stream, relay_output};
+use crate::output::raw_mode::{RawModeGuard, window_size};
 use crate::stack::short_names::expand_to_task;
 use crate::{Context, ExitStatus, IntoMessage, SilentExit, pb};
 use anyhow::{Context as _, Result, bail};

@@ -2,6 +2,7 @@
 
 use super::input::{FlowControlCredit, forward_stdin};
 use super::{input_message, open_task_stream, relay_output};
+use crate::output::raw_mode::{RawModeGuard, window_size};
 use crate::service::env_file;
 use crate::service::flags::EnvVarArg;
 use crate::stack::short_names;
@@ -10,7 +11,6 @@ use anyhow::{Context as _, Result, bail};
 use rswarm_proto::v1::enter_input::What as Input;
 use rswarm_proto::v1::enter_open::StreamKind;
 use rswarm_proto::v1::enter_output::What as Output;
-use rustix::termios::{self, OptionalActions, Termios};
 use std::io::{IsTerminal, Write as _};
 use std::path::PathBuf;
 use tokio::signal::unix::{SignalKind, signal};
@@ -145,38 +145,12 @@ fn resolve_env_var(entry: String) -> Option<String> {
     std::env::var(&entry).ok().map(|value| format!("{entry}={value}"))
 }
 
-pub(crate) fn window_size() -> pb::WindowSize {
-    let sizes = [termios::tcgetwinsize(std::io::stdout()), termios::tcgetwinsize(std::io::stdin())];
-    let size = sizes.into_iter().flatten().find(|size| size.ws_row > 0 && size.ws_col > 0);
-    let (rows, columns) = size.map_or((24, 80), |size| (size.ws_row, size.ws_col));
-    pb::WindowSize { rows: rows.into(), columns: columns.into() }
-}
-
 pub(super) async fn resize(sender: mpsc::Sender<pb::EnterInput>) {
     let Ok(mut changes) = signal(SignalKind::window_change()) else { return };
     while changes.recv().await.is_some() {
         if sender.send(input_message(Input::Resize(window_size()))).await.is_err() {
             return;
         }
-    }
-}
-
-/// This terminal in raw mode, until the value is dropped.
-pub(crate) struct RawModeGuard(Termios);
-
-impl RawModeGuard {
-    pub(crate) fn enable() -> Option<Self> {
-        let before = termios::tcgetattr(std::io::stdin()).ok()?;
-        let mut raw = before.clone();
-        raw.make_raw();
-        termios::tcsetattr(std::io::stdin(), OptionalActions::Now, &raw).ok()?;
-        Some(Self(before))
-    }
-}
-
-impl Drop for RawModeGuard {
-    fn drop(&mut self) {
-        let _ = termios::tcsetattr(std::io::stdin(), OptionalActions::Drain, &self.0);
     }
 }
 

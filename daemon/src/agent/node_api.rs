@@ -178,7 +178,13 @@ impl pb::agent_server::Agent for NodeApi {
                         "the leader's version of rswarm cannot commit tasks: upgrade the managers",
                     )
                 })?;
-                let image = crate::builds::commit(self.host.clone(), id.clone(), options).await;
+                let image = crate::builds::commit(
+                    self.host.clone(),
+                    id.clone(),
+                    super::image_lease_holder(&id),
+                    options,
+                )
+                .await;
                 response.image =
                     Some(image.map_err(|error| Status::failed_precondition(format!("{error:#}")))?);
             }

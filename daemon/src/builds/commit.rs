@@ -11,14 +11,19 @@ use tokio::sync::Mutex;
 /// The file in the run directory with the ID of the container that a commit has paused.
 const PAUSED_FILE: &str = "paused-for-commit";
 
-/// Saves the files of a running or exited container as an image.
-pub async fn commit(host: HostServices, id: String, options: pb::CommitOptions) -> Result<pb::BuildResult> {
+/// Saves the files of a running or exited container as an image. `image_holder` names the lease on its image.
+pub async fn commit(
+    host: HostServices,
+    id: String,
+    image_holder: String,
+    options: pb::CommitOptions,
+) -> Result<pb::BuildResult> {
     // Otherwise one commit could unpause a task that another is still reading.
     static IN_PROGRESS: Mutex<()> = Mutex::const_new(());
     let exclusive = IN_PROGRESS.lock().await;
     let work = crate::background::spawn(async move {
         let _exclusive = exclusive;
-        let result = pause_and_save(&host, &id, options).await;
+        let result = pause_and_save(&host, &id, image_holder, options).await;
         unpause_marked_task(&host.executor, &host.config.run_dir).await;
         let image = result?;
         host.activity.record_container_event(&host.executor, &id, "commit", &[("imageID", &image.image_id)]);
@@ -31,6 +36,7 @@ pub async fn commit(host: HostServices, id: String, options: pb::CommitOptions) 
 async fn pause_and_save(
     host: &HostServices,
     id: &str,
+    image_holder: String,
     options: pb::CommitOptions,
 ) -> Result<pb::BuildResult> {
     host.executor.inspect(id).ok().context("the task has no container on its node")?;
@@ -42,7 +48,7 @@ async fn pause_and_save(
             Err(error) => anyhow::bail!("cannot pause the task: {error}\nhelp: commit it with --no-pause"),
         }
     }
-    host.builder.commit(id, crate::agent::image_lease_holder(id), options).await
+    host.builder.commit(id, image_holder, options).await
 }
 
 /// Unpauses the task that a commit has paused, if there is one.

@@ -1,8 +1,8 @@
 //! The network namespaces of build steps.
 
-use crate::agent::embedded_dns_config;
 use anyhow::{Context as _, Result};
 use rswarm_builder::StepNetwork;
+use rswarm_control::model::DnsConfig;
 use rswarm_netoverlay::Overlay;
 use rswarm_netoverlay::device::netns::Netns;
 use rswarm_netoverlay::network::Sandbox;
@@ -12,12 +12,16 @@ use std::path::{Path, PathBuf};
 const PIN_PREFIX: &str = "build-netns-";
 
 /// Creates a namespace on the overlay's node-local network.
-pub async fn create_egress_network(overlay: &Overlay) -> Result<StepNetwork> {
+/// `dns_config` derives the DNS settings from the node's `/etc/resolv.conf`.
+pub async fn create_egress_network(
+    overlay: &Overlay,
+    dns_config: fn(&str) -> DnsConfig,
+) -> Result<StepNetwork> {
     let sandbox = overlay.attach_local(&random_id()).await.context("cannot create the build's network")?;
     let resolv_conf = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
     Ok(StepNetwork {
         namespace: sandbox.netns.clone(),
-        dns: embedded_dns_config(&resolv_conf),
+        dns: dns_config(&resolv_conf),
         addresses: vec![sandbox.address.into()],
         guard: Box::new(sandbox),
     })

@@ -59,7 +59,7 @@ impl Node for BuildNode {
                     status.message()
                 )
             })?;
-            builds::create_egress_network(member.agent().overlay()).await
+            builds::create_egress_network(member.agent().overlay(), crate::agent::embedded_dns_config).await
         })
     }
 

@@ -1,0 +1,70 @@
+//! The `-f` and `-p` options of Compose commands.
+
+use super::project::validate_name;
+use super::source::{FileOptions, ProjectSource};
+use crate::Context;
+use anyhow::Result;
+use std::path::PathBuf;
+
+/// The options that name a project.
+#[derive(Debug, clap::Args)]
+pub struct ProjectOptions {
+    /// Compose file, or `-` for standard input; several are merged [default: COMPOSE_FILE, or compose.yaml and
+    /// compose.override.yaml, in this or a parent directory]
+    #[arg(short = 'f', long = "file", value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Name of the project [default: COMPOSE_PROJECT_NAME, `name:` in the file, or the name of its directory]
+    #[arg(short = 'p', long = "project-name", global = true, value_name = "NAME")]
+    name: Option<String>,
+}
+
+impl ProjectOptions {
+    /// Whether the command line names a project.
+    pub fn is_named(&self) -> bool {
+        self.name.is_some() || !self.files.is_empty()
+    }
+
+    /// The project's files and name. The `services` are enabled regardless of their profiles.
+    pub fn open(
+        &self,
+        cx: &mut Context,
+        options: &FileOptions,
+        services: &[String],
+    ) -> Result<(ProjectSource, String)> {
+        let mut source = ProjectSource::open(&self.files, options)?;
+        source.enable_services(services);
+        let name = match &self.name {
+            Some(name) => validate_name(name)?.to_owned(),
+            None => source.name(cx)?,
+        };
+        Ok((source, name))
+    }
+
+    /// The name of the project. Files are read only if it is not given.
+    pub fn name(&self, cx: &mut Context, options: &FileOptions) -> Result<String> {
+        match &self.name {
+            Some(name) => Ok(validate_name(name)?.to_owned()),
+            None => ProjectSource::open(&self.files, options)?.name(cx),
+        }
+    }
+
+    /// The volumes that the project's files declare as external, if there are any files.
+    pub fn external_volumes(
+        &self,
+        cx: &mut Context,
+        options: &FileOptions,
+        name: &str,
+    ) -> Result<Vec<String>> {
+        let mut source = match ProjectSource::open(&self.files, options) {
+            Err(_) if self.files.is_empty() => return Ok(Vec::new()),
+            opened => opened?,
+        };
+        let declared = source.read(name)?;
+        // A rejected key does not matter here, but an unreadable file could declare any volume.
+        if declared.name.is_none() {
+            source.print_diagnostics(cx, &declared.diagnostics)?;
+        }
+        let external = declared.external.into_iter();
+        Ok(external.filter(|(kind, _)| *kind == "volume").map(|(_, name)| name).collect())
+    }
+}
