@@ -8,8 +8,8 @@ use crate::state::{Change, State};
 use crate::time::Timestamp;
 use crate::unchanged::UnchangedServices;
 use crate::{
-    allocator, gateways, level, orchestrator, payloads, reaper, rebalance, rollout, root_ca, scheduler,
-    volumes,
+    allocator, backups, cron, gateways, level, orchestrator, payloads, reaper, rebalance, rollout, root_ca,
+    scheduler, volumes,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,7 +94,11 @@ impl ControlLoop {
         root_ca::advance_rotation(builder);
         reaper::finalize_abandoned_tasks(builder);
         rebalance::advance_rebalance(builder);
+        builder.wall_now = heartbeats.wall_time(builder.state(), builder.now);
+        backups::reconcile(builder);
         volumes::reconcile_volumes(builder);
+        let mut cron_starts = cron::STARTS_PER_PASS_MAX;
+        cron::reconcile(builder, &mut cron_starts);
         orchestrator::start(builder);
         rollout::activate_pending_specs(builder);
         self.unchanged_services.invalidate(builder.state(), builder.now);
@@ -116,6 +120,7 @@ impl ControlLoop {
             reaper::finalize_abandoned_tasks(builder);
             // This pass can change which rebalancing moves are worthwhile, and can unblock services.
             let mut changed = rebalance::advance_rebalance(builder);
+            changed.extend(cron::reconcile(builder, &mut cron_starts));
             changed.extend(orchestrator::start(builder));
             changed.extend(rollout::activate_pending_specs(builder));
             if !gave_up && changed.is_empty() {
@@ -203,6 +208,7 @@ fn reconcile_volumes(builder: &mut PlanBuilder) -> bool {
     volumes::reconcile_volumes(builder)
         .into_iter()
         .for_each(|service| orchestrator::reconcile(builder, service));
+    backups::reconcile(builder);
     builder.len() != before
 }
 

@@ -78,12 +78,14 @@ pub fn desired_task_count(state: &State, service: &Service) -> u32 {
     orchestrator::desired_task_count(state, service)
 }
 
-/// The number of tasks that should be running in the cluster, excluding one-shot tasks that have completed.
+/// The number of tasks that should be running in the cluster, excluding one-shot tasks that have completed and the
+/// runs of cron jobs.
 pub fn cluster_desired_count(state: &State) -> u32 {
     let is_one_shot = |service: &&Arc<Service>| service.may_complete();
     let done =
         state.services().filter(is_one_shot).filter_map(|it| Some(service_progress(state, it.id)?.completed));
-    state.services().map(|service| desired_task_count(state, service)).sum::<u32>().saturating_sub(done.sum())
+    let services = state.services().filter(|service| service.run_of.is_none());
+    services.map(|service| desired_task_count(state, service)).sum::<u32>().saturating_sub(done.sum())
 }
 
 /// How long all tasks must have run before a rollout succeeds.
@@ -220,7 +222,11 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
     let culprit = paused.and_then(|status| status.failed_task).and_then(|id| state.task(id));
     let unhealthy = || state.tasks_of(service.id).find(|task| task.is_kept_unhealthy());
     let failing = || unhealthy().or_else(|| last_failure(state, service));
-    if expired {
+    // A cron job also ends its runs for other reasons.
+    if expired
+        && (service.run_of.is_none()
+            || service.job_deadline_at().is_some_and(|due| Some(due) <= service.expired_at))
+    {
         let last = state.tasks_of(service.id).filter(|task| task.observed != Observed::Completed);
         progress.stuck_task = last.max_by_key(|task| task.meta.number).map(|task| StuckTask {
             message: format!(

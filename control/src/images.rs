@@ -148,26 +148,30 @@ pub struct RetainedImage {
     pub services: BTreeSet<String>,
 }
 
-/// The images that services use or could roll back to, most recently requested first.
+/// The images that services and cron jobs use or could roll back to, most recently requested first.
 pub fn retained_images(state: &State) -> Vec<RetainedImage> {
     let mut images: BTreeMap<(&str, Option<&str>), RetainedImage> = BTreeMap::new();
-    for service in state.services() {
+    let of_services = state.services().filter(|service| !service.is_finished_run()).flat_map(|service| {
         let former = service.previous.iter().map(|revision| (&revision.spec, None));
         let pending = service.pending.iter().map(|pending| (&pending.spec, Some(service.rollout.at)));
-        for (spec, since) in former.chain([(&service.spec, Some(service.spec_since))]).chain(pending) {
-            for container in &spec.task.containers {
-                let key = (container.image.as_str(), container.image_digest.as_deref());
-                let entry = images.entry(key).or_insert_with(|| RetainedImage {
-                    name: container.image.clone(),
-                    digest: container.image_digest.clone(),
-                    platforms: spec.task.placement.platforms.clone(),
-                    last_requested_at: None,
-                    is_newest: false,
-                    services: BTreeSet::new(),
-                });
-                entry.last_requested_at = entry.last_requested_at.max(since);
-                entry.services.insert(service.spec.name.clone());
-            }
+        // A run does not request its image again.
+        let current = (&service.spec, Some(service.spec_since).filter(|_| service.run_of.is_none()));
+        former.chain([current]).chain(pending).map(|(spec, since)| (service.workload_name(), spec, since))
+    });
+    let of_cron_jobs = state.cron_jobs().map(|job| (&job.name, &job.job, Some(job.updated_at)));
+    for (user, spec, since) in of_services.chain(of_cron_jobs) {
+        for container in &spec.task.containers {
+            let key = (container.image.as_str(), container.image_digest.as_deref());
+            let entry = images.entry(key).or_insert_with(|| RetainedImage {
+                name: container.image.clone(),
+                digest: container.image_digest.clone(),
+                platforms: spec.task.placement.platforms.clone(),
+                last_requested_at: None,
+                is_newest: false,
+                services: BTreeSet::new(),
+            });
+            entry.last_requested_at = entry.last_requested_at.max(since);
+            entry.services.insert(user.clone());
         }
     }
     let mut images: Vec<RetainedImage> = images.into_values().collect();
@@ -200,6 +204,7 @@ pub fn required_images(state: &State, is_manager: bool) -> BTreeSet<(&str, Optio
         needed.extend(service.previous.last().into_iter().flat_map(|previous| images(&previous.spec)));
         needed.extend(images(&service.spec).chain(images(service.desired_spec())));
     }
+    needed.extend(state.cron_jobs().flat_map(|job| images(&job.job)));
     needed
 }
 

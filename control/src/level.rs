@@ -87,6 +87,8 @@ pub const COMPOSE: u32 = 7;
 pub const HTTP_OPTIONS: u32 = 7;
 /// The level from which reason codes are stored. Below it, they are [derived from messages](crate::model::legacy).
 pub const REASON_CODES: u32 = 7;
+/// Cron jobs.
+pub const CRON_JOBS: u32 = 7;
 
 /// The lowest level at which a daemon supports everything in a task's spec. An older daemon would silently ignore
 /// parts of the spec.

@@ -38,10 +38,12 @@ pub mod affected_nodes;
 mod allocator;
 mod api_programs;
 pub mod assignment;
+pub mod backups;
 pub mod certificates;
 pub mod conditions;
 mod control_loop;
 pub mod convergence;
+pub mod cron;
 pub mod csv;
 mod diff;
 pub mod disk;
@@ -75,6 +77,7 @@ mod rejection;
 pub mod rollout;
 pub mod root_ca;
 pub mod route_status;
+pub mod schedule;
 mod scheduler;
 pub mod scrape;
 mod service_warnings;
@@ -106,4 +109,4 @@ pub use state::{
     StaleProposal, State,
 };
 pub use support::http_options as supports_http_options;
-pub use time::Timestamp;
+pub use time::{Timestamp, WallTime};

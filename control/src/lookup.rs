@@ -1,7 +1,7 @@
 //! Finds objects by id, id prefix or name.
 
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
-use crate::model::{Content, ContentKind, Network, Node, Observed, Service, Task};
+use crate::model::{Content, ContentKind, CronJob, Network, Node, Observed, Service, Task};
 use crate::rejection::Rejection;
 use crate::spelling::typo_hint;
 use crate::state::State;
@@ -18,10 +18,24 @@ pub enum ObjectRef {
     Node(NodeId),
 }
 
+const CRON_HINT: &str = "; it is a cron job, so use `rswarm cron`";
+
 /// The service that `text` names.
 pub fn find_service(state: &State, text: &str) -> Result<Arc<Service>, Rejection> {
     let all = state.services().map(|s| (s.id.to_string(), s.spec.name.clone(), s));
+    // The name of a cron job must not select a service whose ID happens to begin with it.
+    if state.cron_job(text).is_some() {
+        return Err(Rejection::NotFound(format!("no such service: {text}{CRON_HINT}")));
+    }
     find("service", text, all.collect())
+}
+
+/// The cron job with this name.
+pub fn find_cron_job(state: &State, name: &str) -> Result<Arc<CronJob>, Rejection> {
+    state.cron_job(name).cloned().ok_or_else(|| {
+        let hint = typo_hint(name, state.cron_jobs().map(|job| job.name.as_str()));
+        Rejection::NotFound(format!("no such cron job: {}{hint}", name.escape_debug()))
+    })
 }
 
 /// The network that `text` names.
@@ -141,7 +155,7 @@ pub fn find_any(state: &State, text: &str, kind: &str) -> Result<ObjectRef, Reje
         "task" => return task(),
         "" => {}
         other => {
-            let why = format!("unknown object type `{other}`; expected task, service or node");
+            let why = format!("unknown object type `{other}`; expected task, service, node or cron");
             return Err(Rejection::Invalid(why));
         }
     }
@@ -166,6 +180,9 @@ pub fn no_such_service_or_task(state: &State, text: &str) -> Rejection {
 }
 
 fn service_hint(state: &State, text: &str) -> String {
+    if state.cron_job(text).is_some() {
+        return CRON_HINT.into();
+    }
     typo_hint(text, state.services().map(|service| service.spec.name.as_str()))
 }
 

@@ -274,6 +274,7 @@ mod tests {
             rebalance: None,
             declaration: None,
             held: false,
+            run_of: None,
             pins_host_paths: false,
             pending: None,
             rollout: Default::default(),

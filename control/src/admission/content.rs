@@ -100,6 +100,13 @@ pub(super) fn update(
     let (id, version, labels) = (content.id, content.meta.version, labels.clone());
     let mut changes = vec![Change::UpdateContent { content: id, version, labels, payload }];
     if let Some(payload) = payload {
+        for user in state.cron_jobs() {
+            let mut job = Box::new(user.job.clone());
+            if set_version(&mut job, id, number + 1, payload) {
+                let (spec, declaration) = (Box::new(user.spec.clone()), user.declaration.clone());
+                changes.push(Change::PutCronJob { version: user.version, spec, job, declaration });
+            }
+        }
         for user in state.services().filter(|user| !pins_content_versions(&user.spec)) {
             let mut spec = user.spec.clone();
             if set_version(&mut spec, id, number + 1, payload) {
@@ -124,10 +131,17 @@ fn pins_content_versions(spec: &ServiceSpec) -> bool {
 
 pub(super) fn remove(state: &State, kind: ContentKind, text: &str) -> AdmissionResult {
     let content = find_content(state, kind, text)?;
-    if let Some(user) = state.service_using_content(content.id) {
+    if let Some((user_kind, user)) = state.content_user(content.id) {
         return Err(Rejection::FailedPrecondition(format!(
-            "{kind} {} is in use by service {user}; remove it from that service first",
+            "{kind} {} is in use by {user_kind} {user}; remove it from that {user_kind} first",
             content.name
+        )));
+    }
+    if let Some(policy) = state.backup_policy_using(&content) {
+        return Err(Rejection::FailedPrecondition(format!(
+            "secret {} holds the credentials for the backups of {}; change or remove that policy first",
+            content.name,
+            policy.describe()
         )));
     }
     let acme = state.cluster().and_then(|cluster| cluster.settings.acme.as_ref());

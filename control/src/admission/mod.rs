@@ -6,8 +6,10 @@
 mod addresses;
 mod api_socket;
 mod attachment;
+mod backup;
 mod cluster;
 mod content;
+mod cron;
 mod data_guard;
 mod defaults;
 mod dependencies;
@@ -29,8 +31,8 @@ mod volume;
 
 pub use crate::address_pools::DEFAULT_NETWORK;
 pub use crate::lookup::{
-    TaskSelection, find_any, find_content, find_network, find_node, find_running_task, find_service,
-    find_started_task, find_task, no_such_service_or_task,
+    TaskSelection, find_any, find_content, find_cron_job, find_network, find_node, find_running_task,
+    find_service, find_started_task, find_task, no_such_service_or_task,
 };
 pub use crate::model::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec};
 pub use crate::rejection::Rejection;
@@ -38,7 +40,10 @@ pub(crate) use crate::rejection::no_cluster_error;
 pub use crate::state::RequestResult;
 pub use crate::support::has_level;
 pub use attachment::NetworkRef;
+pub use backup::BackupAction;
 pub use cluster::{ClusterInit, bootstrap_ids, init};
+pub use cron::{CronAction, apply_cron_defaults};
+pub(crate) use cron::{check_run, queue_run};
 pub use data_guard::DataPolicy;
 pub use defaults::{apply_job_defaults, downgrade_to_on_failure, generate_name};
 pub use node::{JoinRequest, NodeUpdate, SessionRequest};
@@ -60,7 +65,7 @@ use crate::model::{ContentKind, Labels, RedactedBytes, Role, SecretString, Servi
 use crate::rebalance;
 use crate::root_ca::{self, NextRoot};
 use crate::state::{Change, RequestId, State};
-use crate::time::Timestamp;
+use crate::time::{Timestamp, WallTime};
 use std::time::Duration;
 
 type AdmissionResult = Result<(Vec<Change>, RequestResult), Rejection>;
@@ -91,6 +96,10 @@ pub enum Request {
     WithData { policy: DataPolicy, request: Box<Request> },
     /// Move a volume, or manage its copies.
     ChangeVolume { name: String, action: VolumeAction },
+    /// Manage the backups of a volume, or of the cluster if the name is empty.
+    ChangeBackup { volume: String, action: BackupAction, now: WallTime },
+    /// Manage a cron job.
+    ChangeCronJob { name: String, action: CronAction, now: WallTime },
     /// Move the tasks of these services, or of all, to the nodes on which they would be placed now.
     Rebalance { services: Vec<String> },
     /// Remove a service.
@@ -180,6 +189,8 @@ fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: T
     match request {
         Request::WithData { request, .. } => dispatch_request(state, request, policy, now),
         Request::ChangeVolume { name, action } => volume::apply_action(state, name, action, now),
+        Request::ChangeBackup { volume, action, now } => backup::change(state, volume, action, *now),
+        Request::ChangeCronJob { name, action, now } => cron::change(state, name, action, *now),
         Request::CreateService { spec, networks } => service::create(state, spec, networks, now),
         Request::UpdateService { service, version, spec, networks } => {
             service::update(state, service, *version, spec, networks)

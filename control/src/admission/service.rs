@@ -4,7 +4,7 @@ use super::{
     AdmissionResult, Rejection, RequestResult, api_socket, content, dependencies, find_service, http, names,
     no_cluster_error, out_of_sequence,
 };
-use super::{addresses, attachment, stop, validate};
+use super::{addresses, attachment, cron, stop, validate};
 use crate::allocator;
 use crate::hidden;
 use crate::ids::ServiceId;
@@ -26,6 +26,9 @@ pub(super) fn create(
     if let Some(other) = state.service_by_name(&spec.name) {
         let (name, id) = (&spec.name, other.id);
         return Err(Rejection::AlreadyExists(format!("a service named {name} already exists ({id})")));
+    }
+    if state.cron_job(&spec.name).is_some() {
+        return Err(cron::name_taken(&spec.name));
     }
     names::check(state, &spec, None)?;
     http::check(state, &spec, None)?;
@@ -54,6 +57,7 @@ pub(super) fn create(
         pins_host_paths: state.feature_level() >= crate::level::VOLUME_OBJECTS,
         rollout: Rollout::default(),
         pending: None,
+        run_of: None,
     };
     Ok((vec![Change::CreateService(Box::new(service))], RequestResult::Service(id)))
 }
@@ -169,6 +173,13 @@ pub(super) fn pause(state: &State, text: &str, pause: bool) -> AdmissionResult {
 }
 
 pub(super) fn update_spec(state: &State, service: &Service, spec: ServiceSpec) -> AdmissionResult {
+    if let Some(job) = &service.run_of {
+        return Err(Rejection::FailedPrecondition(format!(
+            "service {} is a run of cron job {job} and cannot be changed\nhelp: `rswarm cron update {job}` changes \
+             later runs, and `rswarm cron run {job}` starts one",
+            spec.name
+        )));
+    }
     let response = RequestResult::Service(service.id);
     names::check(state, &spec, Some(&service.spec))?;
     http::check(state, &spec, Some(&service.spec))?;
@@ -184,7 +195,7 @@ pub(super) fn update_spec(state: &State, service: &Service, spec: ServiceSpec) -
 }
 
 /// The spec with its networks filled in and its values validated. `before` is the spec that it replaces.
-fn complete_spec(
+pub(super) fn complete_spec(
     state: &State,
     spec: &ServiceSpec,
     networks: &[String],

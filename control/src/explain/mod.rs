@@ -4,6 +4,7 @@
 //! Nothing is guessed. Rejection reasons come from the scheduler's own filters. Reasons for waiting come from a dry
 //! run of the leader's control loop, which records each decision to wait.
 
+mod cron;
 mod node;
 mod service;
 mod task;
@@ -13,6 +14,7 @@ pub use crate::lookup::ObjectRef;
 use crate::control_loop;
 use crate::ids::NodeId;
 use crate::liveness::{self, Heartbeats};
+use crate::model::CronJob;
 use crate::plan::{RecordedWait, WaitReason, WaitSubject};
 pub use crate::scheduler::{Criterion, PlacementRank};
 use crate::state::State;
@@ -94,6 +96,17 @@ pub fn explain(
         }
         ObjectRef::Node(node) => state.node(node).map(|node| explainer.explain_node(node)),
     }
+}
+
+/// Like [`explain`], for a cron job.
+pub fn explain_cron_job(
+    state: &State,
+    heartbeats: &Heartbeats,
+    now: Timestamp,
+    job: &CronJob,
+) -> Explanation {
+    let pending_waits = control_loop::pending_waits(state, heartbeats, now);
+    Explainer { state, heartbeats, now, pending_waits }.explain_cron_job(job)
 }
 
 struct Explainer<'a> {

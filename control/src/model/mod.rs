@@ -2,12 +2,14 @@
 
 mod access;
 mod api_socket;
+mod backup;
 mod certificate;
 mod cluster;
 mod cluster_volume;
 mod constraint;
 mod container;
 mod content;
+mod cron;
 mod declaration;
 mod dependency;
 mod endpoint;
@@ -23,6 +25,7 @@ mod placement;
 pub(crate) mod problem_kind;
 mod profile;
 mod rollout;
+mod schedule;
 mod service;
 mod set;
 mod signal;
@@ -38,6 +41,10 @@ mod volume;
 
 pub use access::{Allow, ParseAllowError};
 pub use api_socket::{API_LABEL, ApiSocket};
+pub use backup::{
+    BackupPolicy, BackupResult, BackupRun, BackupSpec, BackupVerification, Consistency, Retention,
+    StoredSnapshot,
+};
 pub use certificate::{ACME_LABEL, Acme, CertificateOrder, ChallengeResponse, HostCertificate, OrderFailure};
 pub use cluster::{Cluster, JoinTokens, Rotation, SecretString, Settings};
 pub use cluster_volume::{
@@ -52,6 +59,7 @@ pub use container::{OnNodeLoss, RestartPolicy, TaskResources, TaskSpec};
 pub use content::{
     CERTIFICATE_LABEL, Content, ContentFile, ContentKind, ContentVersion, OnChange, Payload, RedactedBytes,
 };
+pub use cron::{CronJob, CronRun, CronRunState, CronSpec, Overlap};
 pub use declaration::{ComposeProject, Declaration, STACK_LABEL};
 pub use dependency::{Condition, Dependencies, dependency_order, find_cycle_through};
 pub use endpoint::{Endpoint, EndpointMode, EndpointSpec, PortMode, PortSpec, Protocol, PublishedPort};
@@ -78,6 +86,7 @@ pub use profile::{
 };
 pub use rollout::{PendingSpec, ReleaseOutcome, Rollout};
 pub use rswarm_routes::{AddressBlock, GatewaySettings, LabelSettings};
+pub use schedule::Schedule;
 pub use service::{Mode, Rebalance, Revision, Service, ServiceSpec};
 pub use set::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec, Release};
 pub use signal::signal_number;
@@ -111,6 +120,8 @@ macro_rules! each_declared {
             OnConflict Upload PendingSpec ReleaseOutcome Rollout HttpSettings InternalCa Spelling
             ComposeProject CopyLocation MoveStage StaleCopy Volume VolumeCopy VolumeKind VolumeMove VolumeOrigin
             VolumeReport VolumeScope VolumeState PendingReason TaskReason
+            Schedule CronJob CronRun CronRunState CronSpec Overlap
+            BackupPolicy BackupResult BackupRun BackupSpec BackupVerification Consistency Retention StoredSnapshot
         }
     };
     ($use:ident: $($type:ident)+) => { $($crate::$type!($use);)+ };

@@ -33,6 +33,10 @@ named_enum! {
         UpdatePaused = "update-paused",
         /// An update failed, and the service is being or was rolled back.
         RolledBack = "rolled-back",
+        /// A run of a cron job has failed, was missed or is blocked.
+        Cron = "cron",
+        /// A backup has failed, is overdue or is suspended.
+        Backup = "backup",
         /// A certificate expires soon, or has expired.
         Certificate = "certificate",
         /// Clients of an HTTP route get an error.

@@ -32,7 +32,7 @@ declare! {
         /// When the current task spec was set, or when the service's dependencies were met if that was later. A job's
         /// run starts at this time.
         pub version_since: Timestamp [wire version_since_ms],
-        /// When the run of a job was stopped at its deadline.
+        /// When the run of a job was stopped at its deadline, or the run of a cron job ended.
         pub expired_at: Option<Timestamp> [wire expired_at_ms],
         /// The service's addresses and ports.
         pub endpoint: Endpoint,
@@ -51,6 +51,8 @@ declare! {
         pub rollout: Rollout [level 7],
         /// The spec that follows the current one once its dependencies are met.
         pub pending: Option<Box<PendingSpec>> [level 7],
+        /// The name of the cron job, if the service is one of its runs.
+        pub run_of: Option<String> [level 7],
     }
 }
 
@@ -74,6 +76,16 @@ declare! {
 }
 
 impl Service {
+    /// Whether this is a cron job's run that is only kept for its logs.
+    pub fn is_finished_run(&self) -> bool {
+        self.run_of.is_some() && self.expired_at.is_some()
+    }
+
+    /// The name under which the service uses data: that of its cron job, or else its own.
+    pub fn workload_name(&self) -> &String {
+        self.run_of.as_ref().unwrap_or(&self.spec.name)
+    }
+
     /// The spec that was submitted last: the pending one, or else the current one.
     pub fn desired_spec(&self) -> &ServiceSpec {
         self.pending.as_ref().map_or(&self.spec, |pending| &pending.spec)

@@ -22,7 +22,7 @@ pub(crate) use global::{desired_task_count, eligible_node_count, is_open};
 pub(crate) use job::{completed_slot_count, is_done};
 pub(crate) use pass_budget::{PassBudget, SLOTS_PER_PASS_MAX, replica_gap};
 pub(crate) use slot_cache::SlotCache;
-pub(crate) use slots::{has_exited_early, has_finished, open_slots, will_not_restart};
+pub(crate) use slots::{has_exited_early, has_finished, open_slots, was_interrupted, will_not_restart};
 pub(crate) use stall::unschedulable_services;
 pub(crate) use update::{
     AUTO_ROLLBACK_AUTHOR, format_seconds, is_current, is_settled_on, resolve_deadlocks, runs_spec_of,

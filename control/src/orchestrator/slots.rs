@@ -116,6 +116,11 @@ pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>)
         if filled || done || !global::is_open(builder.state(), service, slot) {
             continue;
         }
+        if builder.state().runs_at_most_once(service)
+            && tasks.last().is_some_and(|task| was_interrupted(task))
+        {
+            continue;
+        }
         match restart::decide_restart(service, tasks, builder.now) {
             RestartDecision::Never => {}
             RestartDecision::Wait(until) => {
@@ -130,6 +135,11 @@ pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>)
             }
         }
     }
+}
+
+/// Whether a task that no longer fills its slot reached a node, and did not exit on its own there.
+pub(crate) fn was_interrupted(task: &Task) -> bool {
+    task.node.is_some() && (task.is_live() || !task.is_wanted() || task.observed == Observed::Orphaned)
 }
 
 /// Whether a slot stays empty permanently under its restart policy. `tasks` are oldest first.

@@ -3,7 +3,9 @@
 //!
 //! The CLI, JSON output, web UI and metrics all use this list, and each formats it separately.
 
+mod backups;
 mod certificates;
+mod cron;
 mod hosts;
 mod nodes;
 mod routes;
@@ -64,13 +66,16 @@ pub enum Subject {
     Node(String, NodeId),
     /// A service, by its name.
     Service(String, ServiceId),
+    /// A cron job, by its name.
+    CronJob(String),
 }
 
 impl Subject {
-    /// `cluster`, `node` or `service`.
+    /// `cluster`, `node`, `service` or `cron`.
     pub fn kind_name(&self) -> &'static str {
         match self {
             Self::Cluster => "cluster",
+            Self::CronJob(_) => "cron",
             Self::Node(..) => "node",
             Self::Service(..) => "service",
         }
@@ -80,7 +85,7 @@ impl Subject {
     pub fn name(&self) -> &str {
         match self {
             Self::Cluster => "",
-            Self::Node(name, _) | Self::Service(name, _) => name,
+            Self::Node(name, _) | Self::Service(name, _) | Self::CronJob(name) => name,
         }
     }
 
@@ -88,6 +93,7 @@ impl Subject {
     pub fn id(&self) -> String {
         match self {
             Self::Cluster => String::new(),
+            Self::CronJob(name) => name.clone(),
             Self::Node(_, id) => id.to_string(),
             Self::Service(_, id) => id.to_string(),
         }
@@ -123,6 +129,7 @@ pub fn collect_problems(state: &State, now: Timestamp) -> Vec<Problem> {
     found.extend(services::all_service_problems(state, now));
     found.extend(state.services().filter_map(|service| updates::update_problem(state, service, now)));
     found.extend(volumes::all_volume_problems(state));
+    found.extend(backups::backup_problems(state, now));
     found.extend(certificates::acme_problems(state, now));
     found.extend(state.services().filter_map(|service| {
         let name = &service.spec.name;
@@ -135,14 +142,16 @@ pub fn collect_problems(state: &State, now: Timestamp) -> Vec<Problem> {
             command: format!("rswarm service update --force {name}"),
         })
     }));
+    cron::summarize_runs(state, &mut found, now);
     found
 }
 
-/// Number of tasks that are running and should be. Tasks on lost nodes are excluded.
+/// Number of tasks that are running and should be. Tasks on lost nodes and runs of cron jobs are excluded.
 pub fn running_task_count(state: &State) -> u32 {
     let runs = state
         .tasks()
-        .filter(|task| task.observed == Observed::Running && task.is_wanted() && !state.is_lost(task));
+        .filter(|task| task.observed == Observed::Running && task.is_wanted() && !state.is_lost(task))
+        .filter(|task| state.service(task.service).is_none_or(|service| service.run_of.is_none()));
     u32::try_from(runs.count()).unwrap_or(u32::MAX)
 }
 

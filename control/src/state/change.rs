@@ -7,13 +7,14 @@ use crate::model::{
     Availability, Cluster, Declaration, Description, Desired, Endpoint, Health, HostCertificate, JoinTokens,
     Labels, ResourceClaims, Rotation, Taint,
 };
+use crate::model::{BackupPolicy, PendingReason, PendingSpec, ReleaseOutcome, TaskReason};
 use crate::model::{
     Content, Network, Node, NodeStatus, Observed, Payload, Release, Role, Service, ServiceSpec, Settings,
     Slot, Task,
 };
+use crate::model::{CronRun, CronRunState, CronSpec};
 use crate::model::{NodeCondition, Rebalance, Subnet, UpdateState, UpdateStatus, Volume, VolumeReport};
-use crate::model::{PendingReason, PendingSpec, ReleaseOutcome, TaskReason};
-use crate::time::Timestamp;
+use crate::time::{Timestamp, WallTime};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -65,6 +66,34 @@ declare! {
         /// Creates, updates or removes a volume's record; the version is 0 if there was none. With `restart`, tasks
         /// that are already assigned to a node are replaced.
         SetVolume { name: String, version: u64, volume: Option<Box<Volume>>, restart: bool } [level 7],
+        /// Creates or updates the cron job that `job` names; the version is 0 if there was none. A new schedule has no
+        /// next time yet.
+        PutCronJob {
+            version: u64,
+            spec: Box<CronSpec>,
+            job: Box<ServiceSpec>,
+            declaration: Option<Declaration>,
+        } [level 7],
+        /// Removes a cron job and the services of its runs.
+        RemoveCronJob { name: String } [level 7],
+        /// Suspends or resumes a cron job, which discards its next time.
+        SuspendCronJob { name: String, suspended: bool } [level 7],
+        /// Sets a cron job's next time and the anchor of `@every`, and counts the times that were missed.
+        AdvanceCronJob {
+            name: String,
+            version: u64,
+            was: Option<WallTime> [wire was_ms],
+            next: Option<WallTime> [wire next_ms],
+            anchor: WallTime [wire anchor_ms],
+            missed: u64,
+        } [level 7],
+        /// Adds an entry to a cron job's history, or replaces the one with that name. A service that the entry no
+        /// longer refers to is removed.
+        RecordCronRun { name: String, was: Option<CronRunState>, run: CronRun } [level 7],
+        /// Creates the service of a queued run from the cron job's template, with the next object number.
+        StartCronRun { name: String, number: u64, run: CronRun } [level 7],
+        /// Creates, updates or removes a backup policy; the version is 0 if there was none.
+        SetBackupPolicy { volume: String, version: u64, policy: Option<Box<BackupPolicy>> } [level 7],
         /// Replaces the routes and conditions that a node has reported. Never stale: ignored if the node no longer
         /// exists.
         NoteHost { node: NodeId, routes: Vec<Subnet>, conditions: Vec<NodeCondition> } [level 7],
@@ -217,6 +246,7 @@ impl Change {
             self,
             Self::CreateNode(_)
                 | Self::CreateService(_)
+                | Self::StartCronRun { .. }
                 | Self::CreateNetwork(_)
                 | Self::ReplaceDefaultNetwork(_)
                 | Self::CreateTask(_)

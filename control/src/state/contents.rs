@@ -56,8 +56,11 @@ impl State {
         self.payloads.get(&id)
     }
 
-    /// The name of a service that uses this secret or config, if any.
-    pub fn service_using_content(&self, id: ContentId) -> Option<&str> {
+    /// The kind and name of a service or cron job that uses this secret or config, if any.
+    pub fn content_user(&self, id: ContentId) -> Option<(&'static str, &str)> {
+        if let Some(job) = self.cron_jobs().find(|job| job.job.uses_content(id)) {
+            return Some(("cron job", &job.name));
+        }
         let file = self.content(id).map(|content| HttpReference::File(content.kind, content.name.clone()));
         let routes_use =
             |spec: &ServiceSpec| file.as_ref().is_some_and(|file| spec.http_references().contains(file));
@@ -65,9 +68,9 @@ impl State {
             let specs = [&service.spec, service.desired_spec()];
             specs.into_iter().any(|spec| !spec.endpoint.http.is_empty() && routes_use(spec))
         };
-        let users =
-            self.services().find(|service| service.desired_spec().uses_content(id) || is_routed(service));
-        users.map(|service| service.spec.name.as_str())
+        let mut services = self.services().filter(|service| !service.is_finished_run());
+        let user = services.find(|service| service.desired_spec().uses_content(id) || is_routed(service));
+        user.map(|service| ("service", service.spec.name.as_str()))
     }
 
     /// Whether the two states are known to have the same secrets, configs and credentials. It only compares pointers,
@@ -77,12 +80,13 @@ impl State {
     }
 
     /// Whether the two states are known to need the same payloads, because they share their contents, payloads, orders,
-    /// releases, services and tasks. It only compares pointers, so false negatives are possible.
+    /// releases, cron jobs, services and tasks. It only compares pointers, so false negatives are possible.
     pub(crate) fn needs_the_same_payloads(&self, other: &Self) -> bool {
         self.contents.ptr_eq(&other.contents)
             && self.payloads.ptr_eq(&other.payloads)
             && self.certificates.ptr_eq(&other.certificates)
             && self.releases.ptr_eq(&other.releases)
+            && self.cron_jobs.ptr_eq(&other.cron_jobs)
             && self.services.ptr_eq(&other.services)
             && self.tasks.ptr_eq(&other.tasks)
     }
@@ -138,6 +142,7 @@ impl State {
             needed.extend(service.spec.task.payload_ids().chain(service.desired_spec().task.payload_ids()));
             needed.extend(service.previous.iter().flat_map(|revision| revision.spec.task.payload_ids()));
         }
+        needed.extend(self.cron_jobs().flat_map(|job| job.job.task.payload_ids()));
         needed.extend(self.releases().flat_map(|release| release.payload_ids()));
         needed.extend(self.pending_order_keys());
         // Consecutive tasks usually share one spec.

@@ -3,6 +3,8 @@
 //! Each manager derives the same events from the log entries that it applies, and keeps the most recent events in the
 //! replicated state. They are included in snapshots, and survive leader changes.
 
+mod schedules;
+
 use crate::ids::{ContentId, NetworkId, NodeId, ServiceId, TaskId};
 use crate::level;
 use crate::model::{Content, ContentKind, Desired, Health, Node, Observed, Service, Task};
@@ -44,6 +46,10 @@ pub enum Subject {
     Network(NetworkId),
     /// A secret, a config or a credential.
     Content { id: ContentId, kind: ContentKind },
+    /// The cron job with the event's name.
+    CronJob,
+    /// The backups of the volume with the event's name, or of the cluster.
+    Backup,
     /// A task, or its containers.
     Task {
         task: TaskId,
@@ -76,6 +82,16 @@ named_enum! {
         Die = "die",
         /// An exited container was deleted.
         Destroy = "destroy",
+        /// A run or a backup has succeeded.
+        Succeed = "succeed",
+        /// A run or a backup has failed.
+        Fail = "fail",
+        /// A scheduled time got no run, because another was active.
+        Skip = "skip",
+        /// A scheduled time passed without a leader.
+        Miss = "miss",
+        /// A backup was restored and checked.
+        Verify = "verify",
         /// A container's health check succeeded.
         Healthy = "health_status: healthy",
         /// A container's health check failed too often.
@@ -88,6 +104,8 @@ impl Event {
     pub fn kind(&self) -> &'static str {
         match (self.subject, self.action) {
             (Subject::Swarm, _) => "swarm",
+            (Subject::CronJob, _) => "cron",
+            (Subject::Backup, _) => "backup",
             (Subject::Node(_), _) => "node",
             (Subject::Service(_), _) => "service",
             (Subject::Network(_), _) => "network",
@@ -115,6 +133,7 @@ pub(crate) fn events_between(
 ) -> Vec<Event> {
     let reports_health = after.feature_level() >= level::HEALTH_EVENTS;
     let mut found = EventCollector { index: applied.index, at, reports_health, events: Vec::new() };
+    found.collect_schedule_events(before, after);
     let mut seen = BTreeSet::new();
     for object in applied.events.iter().map(|event| event.object) {
         if !seen.insert(object) {

@@ -3,9 +3,11 @@
 //! Its maps are persistent data structures, so a clone is a snapshot and costs almost nothing.
 
 mod apply;
+mod backups;
 mod certificates;
 mod change;
 mod contents;
+mod cron;
 pub mod events;
 mod gateways;
 mod indexes;
@@ -314,6 +316,8 @@ impl State {
             && self.networks.ptr_eq(&other.networks)
             && self.contents.ptr_eq(&other.contents)
             && self.certificates.ptr_eq(&other.certificates)
+            && self.cron_jobs.ptr_eq(&other.cron_jobs)
+            && self.backup_policies.ptr_eq(&other.backup_policies)
             && self.cluster_volumes.ptr_eq(&other.cluster_volumes);
         !same
     }

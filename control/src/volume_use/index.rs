@@ -4,7 +4,7 @@ use super::{VolumeUse, anonymous_prefix, anonymous_volume_use, is_standalone, sl
 use crate::ids::NodeId;
 use crate::model::{
     Affinity, AffinityRule, Desired, Mount, Node, NodeStatus, OnNodeLoss, PortMode, Service, Slot, Task,
-    VolumeCopy, VolumeScope, matching,
+    VolumeCopy, VolumeOrigin, VolumeScope, matching,
 };
 use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +26,8 @@ pub(crate) struct VolumeSlot {
     pub(crate) tasks: Vec<Arc<Task>>,
     /// The volumes that the slot uses under the service's current spec.
     pub(crate) volume_uses: Vec<VolumeUse>,
+    /// Whether this is a finished run, or the placeholder of a cron job that an active run represents.
+    pub(crate) is_idle: bool,
 }
 
 impl VolumeSlot {
@@ -34,7 +36,7 @@ impl VolumeSlot {
     pub(crate) fn is_active(&self) -> bool {
         match is_standalone(&self.service) && !self.tasks.is_empty() {
             true => self.tasks.iter().any(|task| task.is_live() && task.is_wanted()),
-            false => self.service.spec.mode.replicas() != Some(0),
+            false => !self.is_idle && self.service.spec.mode.replicas() != Some(0),
         }
     }
 
@@ -92,7 +94,15 @@ impl VolumeIndex {
             }
         }
         for service in state.services() {
-            index.add(state, service);
+            index.add(state, service, service.is_finished_run());
+        }
+        for job in state.cron_jobs().filter(|job| job.job.task.mounts().next().is_some()) {
+            let mut runs = job.active_runs().filter_map(|run| state.service(run.service?));
+            index.add(
+                state,
+                &Arc::new(job.placeholder_service()),
+                runs.any(|run| run.meta.version > job.version),
+            );
         }
         index
     }
@@ -126,9 +136,9 @@ impl VolumeIndex {
         users.map(|(unit, used)| (&self.slots[*unit], &self.slots[*unit].volume_uses[*used]))
     }
 
-    /// The names of the services that use a volume.
+    /// The names of the services and cron jobs that use a volume.
     pub(crate) fn services(&self, name: &str) -> BTreeSet<&str> {
-        self.users(name).map(|(unit, _)| unit.service.spec.name.as_str()).collect()
+        self.users(name).map(|(unit, _)| unit.service.workload_name().as_str()).collect()
     }
 
     pub(crate) fn copies(&self, name: &str) -> &NodeCopies {
@@ -166,7 +176,7 @@ impl VolumeIndex {
         (units.into_iter().map(|position| &self.slots[position]).collect(), names)
     }
 
-    fn add(&mut self, state: &State, service: &Arc<Service>) {
+    fn add(&mut self, state: &State, service: &Arc<Service>, is_idle: bool) {
         let may_have_data =
             |mount: &Mount| mount.local_volume_name().is_some() || matches!(mount, Mount::Bind { .. });
         let has_anonymous = anonymous_prefix(service, Slot::Replica(0)).is_some_and(|prefix| {
@@ -192,10 +202,16 @@ impl VolumeIndex {
                 let new = self.copied_with_prefix(&prefix).filter(|name| state.volume(name).is_none());
                 uses.extend(new.filter_map(|name| anonymous_volume_use(name, slot)));
             }
+            if service.is_finished_run() && !tasks.iter().any(|task| task.is_live()) {
+                // It only matters as evidence that a new volume was written to.
+                uses.retain(|used| {
+                    state.volume(&used.name).is_some_and(|it| it.origin != VolumeOrigin::Stored)
+                });
+            }
             for (position, used) in uses.iter().enumerate() {
                 self.users_by_volume.entry(used.name.clone()).or_default().push((self.slots.len(), position));
             }
-            self.slots.push(VolumeSlot { service: service.clone(), slot, tasks, volume_uses: uses });
+            self.slots.push(VolumeSlot { service: service.clone(), slot, tasks, volume_uses: uses, is_idle });
         }
     }
 

@@ -4,8 +4,8 @@
 use super::control::{Control, rejected};
 use crate::clock;
 use crate::rpc::Reply;
-use rswarm_control::admission::find_any;
-use rswarm_control::explain::{ObjectRef, explain};
+use rswarm_control::admission::{find_any, find_cron_job};
+use rswarm_control::explain::{ObjectRef, explain, explain_cron_job};
 use rswarm_control::liveness::Heartbeats;
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
@@ -36,11 +36,20 @@ impl pb::insight_server::Insight for Control {
     async fn why(&self, request: Request<pb::WhyRequest>) -> Reply<pb::Explanation> {
         let pb::WhyRequest { of, r#type } = request.into_inner();
         let DecisionInputs { state, heartbeats: heard, now } = self.decision_inputs().await?;
+        let failed = |error| Status::internal(format!("cannot compute the explanation: {error}"));
+        if r#type == "cron" || r#type.is_empty() && state.cron_job(&of).is_some() {
+            let job = find_cron_job(&state, &of).map_err(rejected)?;
+            let response =
+                crate::background::spawn_blocking(move || explain_cron_job(&state, &heard, now, &job)).await;
+            return Ok(Response::new(pb::Explanation {
+                r#type: "cron".into(),
+                ..response.map_err(failed)?.into()
+            }));
+        }
         let about = find_any(&state, &of, &r#type).map_err(rejected)?;
         // On a large cluster this takes milliseconds, which must not delay other calls.
         let response = crate::background::spawn_blocking(move || explain(&state, &heard, now, about)).await;
-        let response =
-            response.map_err(|error| Status::internal(format!("cannot compute the explanation: {error}")))?;
+        let response = response.map_err(failed)?;
         let response = response.ok_or_else(|| Status::not_found(format!("`{of}` has just been removed")))?;
         let kind = match about {
             ObjectRef::Task(_) => "task",

@@ -211,7 +211,7 @@ fn manager_status(
     response.applied = raft.applied;
     response.quorum = leader_hint(&raft).is_some();
     response.nodes = state.nodes().map(|node| (&**node).into()).collect();
-    response.services = state.services().count() as u32;
+    response.services = state.services().filter(|service| service.run_of.is_none()).count() as u32;
     response.tasks_running = rswarm_control::problems::running_task_count(&state);
     response.tasks_wanted = convergence::cluster_desired_count(&state);
 

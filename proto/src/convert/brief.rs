@@ -32,6 +32,7 @@ pub fn brief_service(service: &Service, previous_max: usize, without_tasks: bool
         pins_host_paths,
         rollout,
         pending,
+        run_of,
     } = service;
     let (spec, previous_max): (pb::ServiceSpec, usize) = match without_tasks {
         true => ((&ServiceSpec { task: Arc::default(), ..spec.clone() }).into(), 0),
@@ -53,6 +54,7 @@ pub fn brief_service(service: &Service, previous_max: usize, without_tasks: bool
         expired_at_ms: expired_at.to_wire(),
         rebalance: rebalance.to_wire(),
         declaration: declaration.to_wire(),
+        run_of: run_of.clone(),
         held: *held,
         pins_host_paths: *pins_host_paths,
         rollout: Some(rollout).filter(|it| **it != Default::default()).map(Into::into),

@@ -29,6 +29,7 @@ impl From<&Event> for pb::Event {
         let Event { index, at, subject, action, name, attributes } = event;
         let (id, service, node) = match subject {
             Subject::Swarm => (String::new(), None, None),
+            Subject::CronJob | Subject::Backup => (name.to_wire(), None, None),
             Subject::Node(id) => (id.to_wire(), None, None),
             Subject::Service(id) => (id.to_wire(), None, None),
             Subject::Network(id) => (id.to_wire(), None, None),
@@ -57,6 +58,8 @@ impl TryFrom<pb::Event> for Event {
             |field, word: &str| Invalid::new(field, Problem::Malformed(format!("`{word}` is unknown")));
         let subject = match wire.r#type.as_str() {
             "swarm" => Subject::Swarm,
+            "cron" => Subject::CronJob,
+            "backup" => Subject::Backup,
             "node" => Subject::Node(field("id", wire.id)?),
             "service" => Subject::Service(field("id", wire.id)?),
             "network" => Subject::Network(field("id", wire.id)?),

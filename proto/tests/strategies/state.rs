@@ -39,6 +39,8 @@ samples! {
     Object = prop_oneof![wrapped(Object::Service), wrapped(Object::Network), wrapped(Object::Content)];
     Subject = prop_oneof![
         Just(Subject::Swarm),
+        Just(Subject::CronJob),
+        Just(Subject::Backup),
         wrapped(Subject::Node),
         wrapped(Subject::Service),
         fields!(Subject::Task { task, service, node }),

@@ -55,8 +55,8 @@ impl Transaction {
 
     pub(super) fn remove_content(&mut self, id: ContentId, version: u64) -> Result<(), StaleProposal> {
         let content = self.content_at_version(id, version)?;
-        if let Some(user) = self.state.service_using_content(id) {
-            return stale_error(format!("{} {} is used by service {user}", content.kind, content.name));
+        if let Some((kind, user)) = self.state.content_user(id) {
+            return stale_error(format!("{} {} is used by {kind} {user}", content.kind, content.name));
         }
         self.state.contents.remove(&id);
         self.state.content_names.remove(&(content.kind, content.name));

@@ -1,8 +1,10 @@
 //! Applies proposals to the state atomically.
 
+mod backups;
 mod certificates;
 mod clock;
 mod contents;
+mod cron;
 mod gateways;
 mod nodes;
 mod reason;
@@ -88,6 +90,19 @@ impl Transaction {
             Change::NoteVolumeCopies(report) => {
                 self.record_volume_copies(report);
                 Ok(())
+            }
+            Change::PutCronJob { version, spec, job, declaration } => {
+                self.put_cron_job(*version, spec, job, declaration.as_ref())
+            }
+            Change::RemoveCronJob { name } => self.remove_cron_job(name),
+            Change::SuspendCronJob { name, suspended } => self.suspend_cron_job(name, *suspended),
+            Change::AdvanceCronJob { name, version, was, next, anchor, missed } => {
+                self.advance_cron_job(name, *version, (*was, *next), *anchor, *missed)
+            }
+            Change::RecordCronRun { name, was, run } => self.record_cron_run(name, *was, run),
+            Change::StartCronRun { name, number, run } => self.start_cron_run(name, *number, run),
+            Change::SetBackupPolicy { volume, version, policy } => {
+                self.set_backup_policy(volume, *version, policy.as_deref())
             }
             Change::SetVolume { name, version, volume, restart } => {
                 self.set_volume(name, *version, volume.as_deref(), *restart)

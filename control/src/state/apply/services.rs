@@ -30,7 +30,7 @@ impl Transaction {
             previous,
             update_status,
             rebalance: None,
-            declaration: None,
+            declaration: service.declaration.clone().filter(|_| service.run_of.is_some()),
             held: !service.spec.depends_on.is_empty(),
             rollout: self.new_rollout(),
             pending: None,
@@ -268,6 +268,7 @@ impl Transaction {
         if let Some(user) = self.state.describe_network_user(id) {
             return stale_error(format!("network {} is used by {user}", network.name));
         }
+        self.remove_runs(|service| service.is_finished_run() && service.spec.task.networks.contains(&id))?;
         self.state.remove_gateways(|_, network| network == id);
         self.state.networks.remove(&id);
         self.state.network_names.remove(&network.name);
@@ -289,7 +290,9 @@ impl Transaction {
         spec: &ServiceSpec,
         endpoint: &Endpoint,
     ) -> Result<(), StaleProposal> {
-        if self.state.service_by_name(&spec.name).is_some_and(|other| other.id != id) {
+        if self.state.service_by_name(&spec.name).is_some_and(|other| other.id != id)
+            || self.state.cron_job(&spec.name).is_some()
+        {
             return stale_error(format!("the name {} was taken", spec.name));
         }
         self.check_references(spec)?;
@@ -313,7 +316,7 @@ impl Transaction {
     }
 
     /// Checks that the networks and the files of a spec still exist.
-    fn check_references(&self, spec: &ServiceSpec) -> Result<(), StaleProposal> {
+    pub(super) fn check_references(&self, spec: &ServiceSpec) -> Result<(), StaleProposal> {
         if let Some(network) = spec.task.networks.iter().find(|id| self.state.network(**id).is_none()) {
             return stale_error(format!("network {network} is gone"));
         }
@@ -369,7 +372,11 @@ impl crate::state::State {
     /// Describes an object that uses a network, for messages.
     pub fn describe_network_user(&self, network: NetworkId) -> Option<String> {
         let joins = |spec: &ServiceSpec| spec.task.networks.contains(&network);
-        let service = self.services().find(|service| joins(&service.spec) || joins(service.desired_spec()));
+        if let Some(job) = self.cron_jobs().find(|job| joins(&job.job)) {
+            return Some(format!("cron job {}", job.name));
+        }
+        let mut services = self.services().filter(|service| !service.is_finished_run());
+        let service = services.find(|service| joins(&service.spec) || joins(service.desired_spec()));
         if let Some(service) = service {
             return Some(format!("service {}", service.spec.name));
         }

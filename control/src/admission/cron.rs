@@ -1,0 +1,270 @@
+//! Requests about cron jobs.
+
+use super::validate::{self, invalid};
+use super::{
+    AdmissionResult, Rejection, RequestResult, dependencies, has_level, names, out_of_sequence, service,
+};
+use crate::lookup::find_cron_job;
+use crate::model::{
+    CronJob, CronRun, CronRunState, CronSpec, Declaration, EndpointMode, Mode, Mount, Overlap,
+    RestartCondition, ServiceSpec,
+};
+use crate::state::{Change, State};
+use crate::time::WallTime;
+use crate::{level, schedule};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Leaves enough of a service name for the date, the time and a letter.
+const NAME_CHARS_MAX: usize = 48;
+const SERVICE_NAME_CHARS_MAX: usize = 63;
+const KEEP_MAX: u32 = 100;
+/// Bounds the runs that pile up with `--overlap allow` while none of them ends.
+const ACTIVE_RUNS_MAX: usize = 100;
+const SPREAD_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// What a user does to a cron job.
+#[derive(Clone, Debug, PartialEq)]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
+pub enum CronAction {
+    /// Create it, with `job` as the template of its runs.
+    Create { spec: CronSpec, job: Box<ServiceSpec>, networks: Vec<String> },
+    /// Change it. Runs that have started are not affected.
+    Update { version: Option<u64>, spec: CronSpec, job: Box<ServiceSpec>, networks: Vec<String> },
+    /// Ignore its scheduled times.
+    Suspend,
+    /// Follow its schedule again, from now on.
+    Resume,
+    /// Start a run now.
+    Run,
+    /// Remove it with its runs.
+    Remove,
+}
+
+/// Turns a spec into a job, and replaces the restart condition `any` with `none`.
+pub fn apply_cron_defaults(spec: &mut ServiceSpec) {
+    let deadline = Duration::ZERO;
+    match spec.mode {
+        Mode::Replicated { replicas } => {
+            spec.mode = Mode::ReplicatedJob { completions: replicas, max_concurrent: 0, deadline }
+        }
+        Mode::Global => spec.mode = Mode::GlobalJob { deadline },
+        Mode::ReplicatedJob { .. } | Mode::GlobalJob { .. } => {}
+    }
+    if spec.task.restart.condition == RestartCondition::Any {
+        Arc::make_mut(&mut spec.task).restart.condition = RestartCondition::None;
+    }
+}
+
+pub(super) fn change(state: &State, name: &str, action: &CronAction, now: WallTime) -> AdmissionResult {
+    let existing = find_cron_job(state, name);
+    // The control loop would schedule it too, but only after the client has its response.
+    let schedule_from_now = |job: CronJob| {
+        let anchor = job.anchor(now);
+        let next = schedule::next_after(&job.spec.schedule, anchor, now);
+        CronJob { next: None, ..job }.advance(anchor, next, 0)
+    };
+    let changes = match action {
+        CronAction::Create { job, .. } | CronAction::Update { job, .. } if job.name != name => {
+            return invalid("a cron job and the template of its runs must have the same name");
+        }
+        CronAction::Create { .. } if existing.is_ok() => return Err(name_taken(name)),
+        CronAction::Create { spec, job, networks } => {
+            let (mut changes, _) = put(state, spec, job, networks, None)?;
+            changes.push(schedule_from_now(CronJob::new(spec.clone(), ServiceSpec::clone(job))));
+            changes
+        }
+        CronAction::Update { version, spec, job, networks } => {
+            let old = existing?;
+            if version.is_some_and(|version| version != old.version) {
+                return Err(out_of_sequence("cron job", name));
+            }
+            let (mut changes, _) = put(state, spec, job, networks, old.declaration.clone())?;
+            if spec.schedule != old.spec.schedule && !old.suspended {
+                changes.push(schedule_from_now(CronJob { spec: spec.clone(), ..CronJob::clone(&old) }));
+            }
+            changes
+        }
+        CronAction::Suspend | CronAction::Resume => {
+            let (job, suspended) = (existing?, *action == CronAction::Suspend);
+            let change = Change::SuspendCronJob { name: name.to_owned(), suspended };
+            match (job.suspended, suspended) {
+                (false, true) => vec![change],
+                (true, false) => vec![change, schedule_from_now(CronJob::clone(&job))],
+                _ => Vec::new(),
+            }
+        }
+        CronAction::Run => queue_run(state, &*existing?, now, true, now).map_err(|why| {
+            Rejection::FailedPrecondition(format!(
+                "cannot start cron job {name}: {why}\nhelp: wait for the active run, stop it with `rswarm service rm`, or change --overlap"
+            ))
+        })?,
+        CronAction::Remove => return remove(state, name),
+    };
+    Ok((changes, RequestResult::Done))
+}
+
+/// Creates or updates the cron job that `job` names. The control loop computes the next time of a new schedule.
+pub(super) fn put(
+    state: &State,
+    spec: &CronSpec,
+    job: &ServiceSpec,
+    networks: &[String],
+    declaration: Option<Declaration>,
+) -> AdmissionResult {
+    has_level(state, level::CRON_JOBS)?;
+    let mut job = job.clone();
+    if !job.mode.is_job() {
+        apply_cron_defaults(&mut job);
+    }
+    check_template(&job)?;
+    check_spec(spec, WallTime(state.cluster_time().0))?;
+    if state.service_by_name(&job.name).is_some() {
+        return Err(Rejection::AlreadyExists(format!("a service named {} already exists", job.name)));
+    }
+    job.endpoint.mode = EndpointMode::Dnsrr;
+    let old = state.cron_job(&job.name);
+    let before = old.map(|old| &old.job);
+    let job = service::complete_spec(state, &job, networks, before)?;
+    names::check(state, &job, before)?;
+    dependencies::check(state, &job, before)?;
+    if old.is_some_and(|old| (&old.spec, &old.job, &old.declaration) == (spec, &job, &declaration)) {
+        return Ok((Vec::new(), RequestResult::Done));
+    }
+    let (version, spec) = (old.map_or(0, |old| old.version), Box::new(spec.clone()));
+    Ok((vec![Change::PutCronJob { version, spec, job: Box::new(job), declaration }], RequestResult::Done))
+}
+
+pub(super) fn remove(state: &State, name: &str) -> AdmissionResult {
+    let name = find_cron_job(state, name)?.name.clone();
+    Ok((vec![Change::RemoveCronJob { name }], RequestResult::Done))
+}
+
+/// Ends the runs that were active when a backup was made, which would otherwise execute again after its restore.
+pub(super) fn abandon_runs(state: &State, now: WallTime) -> Vec<Change> {
+    let why = "the cluster was restored from a backup that was made during this run";
+    let active = state.cron_jobs().flat_map(|job| job.active_runs().map(move |run| (job, run)));
+    active.flat_map(|(job, run)| job.end_run(state, run, (CronRunState::Failed, why.into()), now)).collect()
+}
+
+/// Applies the overlap policy, and queues a run for the control loop to start.
+///
+/// # Errors
+/// The reason why the policy forbids another run.
+pub(crate) fn queue_run(
+    state: &State,
+    job: &CronJob,
+    at: WallTime,
+    manual: bool,
+    now: WallTime,
+) -> Result<Vec<Change>, String> {
+    let active: Vec<&CronRun> = job.active_runs().collect();
+    match (job.spec.overlap, active.last()) {
+        (Overlap::Skip, Some(run)) => return Err(format!("run {} is still active", run.name)),
+        (Overlap::Queue, Some(run)) if run.state == CronRunState::Queued => {
+            return Err(format!("run {} is already queued", run.name));
+        }
+        (Overlap::Allow, _) if active.len() >= ACTIVE_RUNS_MAX => {
+            return Err(format!("{ACTIVE_RUNS_MAX} runs are still active"));
+        }
+        _ => {}
+    }
+    // `RSWARM_RUN` has whole seconds, and must differ between runs.
+    let mut at = at;
+    while manual
+        && job.history.iter().map(|run| run.scheduled_at).chain(job.next).any(|it| it.0 / 1000 == at.0 / 1000)
+    {
+        at = at.after(Duration::from_secs(1));
+    }
+    let name = run_name(state, job, at, manual).ok_or("all names for a run at this time are taken")?;
+    let replaced = active.iter().filter(|_| job.spec.overlap == Overlap::Replace);
+    let mut changes: Vec<Change> = replaced
+        .flat_map(|run| job.end_run(state, run, (CronRunState::Replaced, format!("replaced by {name}")), now))
+        .collect();
+    changes.push(job.record(None, CronRun { name, manual, ..CronRun::new(at, CronRunState::Queued) }));
+    Ok(changes)
+}
+
+/// Checks that no other service has taken the names of a queued run.
+pub(crate) fn check_run(state: &State, job: &CronJob, run: &CronRun) -> Result<(), Rejection> {
+    if is_taken(state, &run.name) {
+        return Err(Rejection::AlreadyExists(format!("the name {} is taken", run.name)));
+    }
+    names::check(state, &job.run_spec(run), None)
+}
+
+pub(super) fn name_taken(name: &str) -> Rejection {
+    Rejection::AlreadyExists(format!("a cron job named {name} already exists"))
+}
+
+/// `backup-20261223-0230`, with seconds if the schedule needs them and they fit, and a letter on collision.
+fn run_name(state: &State, job: &CronJob, at: WallTime, manual: bool) -> Option<String> {
+    let schedule = &job.spec.schedule;
+    let named = |format| format!("{}-{}", job.name, schedule::format_in_zone(schedule, at, format));
+    let needs_seconds = manual
+        || !at.0.is_multiple_of(60_000)
+        || schedule::next_after(schedule, job.created_at, at)
+            .is_some_and(|next| !next.0.is_multiple_of(60_000));
+    let precise =
+        Some(named("%Y%m%d-%H%M%S")).filter(|name| needs_seconds && name.len() < SERVICE_NAME_CHARS_MAX);
+    let base = precise.unwrap_or_else(|| named("%Y%m%d-%H%M"));
+    let mut candidates =
+        std::iter::once(base.clone()).chain(('b'..='z').map(|letter| format!("{base}{letter}")));
+    candidates.find(|name| !is_taken(state, name) && job.history.iter().all(|run| run.name != *name))
+}
+
+fn is_taken(state: &State, name: &str) -> bool {
+    state.service_by_name(name).is_some() || state.cron_job(name).is_some()
+}
+
+fn check_spec(spec: &CronSpec, now: WallTime) -> Result<(), Rejection> {
+    if spec.schedule.expressions.is_empty() {
+        return invalid("a cron job needs a schedule, such as `30 2 * * *`");
+    }
+    schedule::validate(&spec.schedule, now).map_err(|error| Rejection::Invalid(error.to_string()))?;
+    for (option, count) in [("keep-successful", spec.keep_successful), ("keep-failed", spec.keep_failed)] {
+        if count > KEEP_MAX {
+            return invalid(format!("{option}: {count} exceeds the maximum of {KEEP_MAX}"));
+        }
+    }
+    if spec.spread > SPREAD_MAX {
+        return invalid("spread: must be at most 24h");
+    }
+    Ok(())
+}
+
+/// Rejects the settings that cannot work when each run is a service of its own.
+fn check_template(job: &ServiceSpec) -> Result<(), Rejection> {
+    validate::name("cron job", &job.name)?;
+    if job.name.len() > NAME_CHARS_MAX {
+        return invalid(format!(
+            "cron job name `{}` is too long: use at most {NAME_CHARS_MAX} characters, because its runs add the date and time",
+            job.name
+        ));
+    }
+    if job.mode.replicas() == Some(0) {
+        return invalid("replicas: a run needs at least one task; `rswarm cron suspend` pauses a cron job");
+    }
+    let differs_per_run = |mount: &Mount| match mount {
+        Mount::Volume { source, .. } | Mount::Bind { source, .. } => {
+            source.contains("{{") && source.contains(".Service.")
+        }
+        Mount::Tmpfs { .. } => false,
+    };
+    if job.task.mounts().any(differs_per_run) {
+        return invalid(
+            "mount: a source with `{{.Service.Name}}` or `{{.Service.ID}}` would differ for each run; use a fixed name",
+        );
+    }
+    let exclusive = [
+        ("published ports", !job.endpoint.ports.is_empty()),
+        ("HTTP routes", !job.endpoint.http.is_empty()),
+        ("static addresses", !job.task.addresses.is_empty()),
+    ];
+    match exclusive.iter().find(|(_, is_set)| *is_set) {
+        Some((what, _)) => {
+            invalid(format!("a cron job cannot have {what}, because its runs cannot share them; remove them"))
+        }
+        None => Ok(()),
+    }
+}

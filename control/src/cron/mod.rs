@@ -1,0 +1,82 @@
+//! Starts the runs of cron jobs, records their results, and removes old ones.
+//!
+//! One log entry queues a run and advances the schedule. It applies only if the stored next time is still the one that
+//! the leader saw, so a change of leaders neither repeats nor loses a run.
+
+mod outcome;
+mod runs;
+mod times;
+
+pub(crate) use runs::is_busy;
+
+use crate::ids::ServiceId;
+use crate::model::CronJob;
+use crate::plan::PlanBuilder;
+use crate::schedule;
+use crate::state::State;
+use crate::time::WallTime;
+use std::sync::Arc;
+
+/// Maximum number of runs that start in one reconcile pass.
+pub(crate) const STARTS_PER_PASS_MAX: usize = 50;
+
+/// When the next run starts, including the spread; `None` while the cron job is suspended.
+pub fn next_start(job: &CronJob) -> Option<WallTime> {
+    upcoming_starts(job).next()
+}
+
+/// The start times of the next runs, including the spread.
+pub fn upcoming_starts(job: &CronJob) -> impl Iterator<Item = WallTime> {
+    let following = |at: &WallTime| schedule::next_after(&job.spec.schedule, job.created_at, *at);
+    std::iter::successors(job.next, following).map(|at| at.after(job.offset()))
+}
+
+/// One sentence for each cron job of a restored state that has missed scheduled times.
+pub fn missed_since_backup(state: &State, now: WallTime) -> Vec<String> {
+    let describe = |job: &Arc<CronJob>| {
+        let (due, first) = (times::due(job, now)?, job.next?);
+        let rest = match times::may_start(job, due.latest, now) {
+            true => "; the latest is within its catch-up window and runs now",
+            false => "",
+        };
+        Some(format!("cron job {} {}{rest}", job.name, times::describe_missed(job, due.earlier + 1, first)))
+    };
+    state.cron_jobs().filter_map(describe).collect()
+}
+
+/// Formats a time in the cron job's zone, for messages.
+pub(crate) fn format_time(job: &CronJob, at: WallTime) -> String {
+    schedule::format_in_zone(&job.spec.schedule, at, "%Y-%m-%d %H:%M:%S %Z")
+}
+
+/// Brings all cron jobs up to date, and returns the runs that were started or stopped. Runs beyond `starts_left` wait
+/// for the pass that this one's changes cause.
+pub(crate) fn reconcile(builder: &mut PlanBuilder, starts_left: &mut usize) -> Vec<ServiceId> {
+    let Some(now) = builder.wall_now else { return Vec::new() };
+    let mut jobs: Vec<Arc<CronJob>> = builder.state().cron_jobs().cloned().collect();
+    jobs.sort_by_cached_key(|job| job.next.map(|next| next.after(job.offset())));
+    times::forget_removed(builder);
+    let mut changed = Vec::new();
+    for before in jobs {
+        let mut step = |step: &mut dyn FnMut(&mut PlanBuilder, &CronJob)| {
+            if let Some(job) = builder.state().cron_job(&before.name).cloned() {
+                step(builder, &job);
+            }
+        };
+        step(&mut |builder, job| runs::record_results(builder, job, now));
+        // A run that has waited starts first, so that it does not block a time that is due now.
+        step(&mut |builder, job| runs::start_queued(builder, job, now, starts_left));
+        step(&mut |builder, job| times::correct_next(builder, job, now));
+        if *starts_left > 0 {
+            step(&mut |builder, job| times::fire(builder, job, now));
+            step(&mut |builder, job| runs::start_queued(builder, job, now, starts_left));
+        }
+        step(&mut |builder, job| runs::prune(builder, job, now));
+        if let Some(job) = builder.state().cron_job(&before.name).filter(|job| !Arc::ptr_eq(job, &before)) {
+            changed.extend(
+                job.history.iter().filter(|run| !before.history.contains(run)).filter_map(|run| run.service),
+            );
+        }
+    }
+    changed
+}

@@ -1,0 +1,95 @@
+//! The life of a run: it is queued, gets a service, ends, and is eventually removed.
+
+use super::outcome::outcome;
+use super::times::START_GRACE;
+use crate::admission::check_run;
+use crate::model::{CronJob, CronRun, CronRunState, Overlap, Transition};
+use crate::plan::PlanBuilder;
+use crate::state::{Change, State};
+use crate::time::WallTime;
+use std::time::Duration;
+
+/// How long a manual run is kept in any case, so that `cron run` can read its logs.
+const MANUAL_RETENTION: Duration = Duration::from_secs(10);
+
+pub(super) fn record_results(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
+    for run in job.active_runs() {
+        let service = run.service.and_then(|id| builder.state().service(id)).cloned();
+        let result = match (run.state, service) {
+            (CronRunState::Queued, _) if job.suspended && !run.manual => {
+                (CronRunState::Skipped, "the cron job was suspended".into())
+            }
+            (CronRunState::Queued, _) => continue,
+            (_, None) => (CronRunState::Failed, "its service was removed".into()),
+            (_, Some(service)) => match outcome(builder.state(), &service, builder.now) {
+                Some(Ok(())) => (CronRunState::Succeeded, run.message.clone()),
+                Some(Err(why)) => {
+                    let printable = why.chars().map(|c| if c.is_control() { ' ' } else { c });
+                    (CronRunState::Failed, printable.take(2 * Transition::REASON_LEN_MAX).collect())
+                }
+                None => {
+                    service.job_deadline_at().into_iter().for_each(|deadline| builder.wake_at(deadline));
+                    continue;
+                }
+            },
+        };
+        job.end_run(builder.state(), run, result, now).into_iter().for_each(|change| builder.propose(change));
+    }
+}
+
+/// Starts queued runs. Unless overlap is allowed, all tasks of their predecessors must have stopped.
+pub(super) fn start_queued(builder: &mut PlanBuilder, job: &CronJob, now: WallTime, starts_left: &mut usize) {
+    let is_exclusive = job.spec.overlap != Overlap::Allow;
+    for run in job.history.iter().filter(|run| run.state == CronRunState::Queued) {
+        let state = builder.state();
+        if *starts_left == 0 || is_exclusive && job.history.iter().any(|run| is_busy(state, run)) {
+            return;
+        }
+        if let Err(why) = check_run(state, job, run) {
+            let result = (CronRunState::Failed, format!("cannot create its service: {why}"));
+            job.end_run(state, run, result, now).into_iter().for_each(|change| builder.propose(change));
+            continue;
+        }
+        let message = match now.since(run.scheduled_at.after(job.offset())).as_secs() {
+            late if run.manual || late <= START_GRACE.as_secs() => String::new(),
+            late @ ..120 => format!("started {late} seconds late"),
+            late => format!("started {} minutes late", late / 60),
+        };
+        let (number, run) = (state.next_number(), CronRun { started_at: Some(now), message, ..run.clone() });
+        builder.propose(Change::StartCronRun { name: job.name.clone(), number, run });
+        *starts_left -= 1;
+        if is_exclusive {
+            return;
+        }
+    }
+}
+
+/// Removes the services of finished runs beyond the limits, and forgets those that were removed otherwise.
+pub(super) fn prune(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
+    let (mut successful, mut failed) = (job.spec.keep_successful, job.spec.keep_failed);
+    for run in job.history.iter().rev().filter(|run| !run.is_active()) {
+        let Some(id) = run.service else { continue };
+        let service = builder.state().service(id).cloned();
+        let left = if run.state == CronRunState::Succeeded { &mut successful } else { &mut failed };
+        if service.is_some() && *left > 0 {
+            *left -= 1;
+            continue;
+        }
+        let retained_until =
+            run.finished_at.filter(|_| run.manual && service.is_some()).map(|at| at.after(MANUAL_RETENTION));
+        // An end that is further away was recorded by a clock that was ahead.
+        if let Some(until) =
+            retained_until.filter(|until| *until > now && until.since(now) < 2 * MANUAL_RETENTION)
+        {
+            builder.wake_at_wall(until);
+        } else if !is_busy(builder.state(), run) {
+            builder.propose(job.record(Some(run.state), CronRun { service: None, ..run.clone() }));
+        }
+    }
+}
+
+/// Whether a run is running, or has tasks that have not stopped yet.
+pub(crate) fn is_busy(state: &State, run: &CronRun) -> bool {
+    run.state == CronRunState::Running
+        || run.service.is_some_and(|id| state.possibly_running_tasks(id).next().is_some())
+}

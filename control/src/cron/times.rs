@@ -1,0 +1,109 @@
+//! Follows a cron job's schedule: queues a run when a time is due, and records the times that get none.
+
+use super::format_time;
+use crate::admission::queue_run;
+use crate::model::{CronJob, CronRun, CronRunState, Schedule};
+use crate::plan::PlanBuilder;
+use crate::schedule::{self, Due};
+use crate::time::WallTime;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A run that starts within this time is not late, even without a catch-up window. It covers a leader election.
+pub(super) const START_GRACE: Duration = Duration::from_secs(10);
+/// How much earlier new zone data may move the next time without that time being lost.
+const ZONE_SHIFT_MAX: Duration = Duration::from_secs(2 * 3600);
+
+/// By cron job: the schedule, anchor and next time that were found consistent, and when. They stay so unless the clock
+/// goes back, so most passes parse no expressions.
+#[derive(Default)]
+struct CheckedSchedules(BTreeMap<String, (Schedule, [WallTime; 2], WallTime)>);
+
+pub(super) fn forget_removed(builder: &mut PlanBuilder) {
+    let (checked, state) = builder.cache_and_state::<CheckedSchedules>();
+    checked.0.retain(|name, _| state.cron_job(name).is_some());
+}
+
+/// Computes the next time if there is none, if this leader's zone data disagrees with it, or if it comes from a clock
+/// that was far ahead.
+pub(super) fn correct_next(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
+    let (schedule, times) = (&job.spec.schedule, [job.created_at, job.next.unwrap_or_default()]);
+    let checked = &mut builder.caches.get_or_default::<CheckedSchedules>().0;
+    if job.suspended
+        || checked.get(&job.name).is_some_and(|it| (&it.0, it.1) == (schedule, times) && it.2 <= now)
+    {
+        return;
+    }
+    let anchor = job.anchor(now);
+    let after = |time| schedule::next_after(schedule, anchor, time);
+    let is_plausible = |next: &WallTime| {
+        anchor == job.created_at
+            && after(now.after(CronJob::CLOCK_STEP_MAX)).is_none_or(|limit| *next <= limit)
+    };
+    let next = match job.next.filter(is_plausible) {
+        None => after(now),
+        Some(next) if after(before(next, Duration::from_millis(1))) == Some(next) => {
+            checked.insert(job.name.clone(), (schedule.clone(), times, now));
+            return;
+        }
+        Some(next) => {
+            let last = job.history.iter().rfind(|run| !run.manual).map_or(anchor, |run| run.scheduled_at);
+            after(before(next, ZONE_SHIFT_MAX).max(last.min(now)))
+        }
+    };
+    if next != job.next || next.is_some() && anchor != job.created_at {
+        builder.propose(job.advance(anchor, next, 0));
+    }
+}
+
+/// Handles the times that are due, and requests a pass for the next one.
+pub(super) fn fire(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
+    let Some(first) = job.next else { return };
+    let Some(due) = due(job, now) else { return builder.wake_at_wall(first.after(job.offset())) };
+    due.next.into_iter().for_each(|next| builder.wake_at_wall(next.after(job.offset())));
+    // After the clock was corrected, a time can come again.
+    if job.history.iter().any(|run| !run.manual && !run.name.is_empty() && run.scheduled_at == due.latest) {
+        return builder.propose(job.advance(job.created_at, due.next, 0));
+    }
+    let starts = may_start(job, due.latest, now);
+    let missed = due.earlier + u64::from(!starts);
+    builder.propose(job.advance(job.created_at, due.next, missed));
+    let without_run = |at, state, message| {
+        job.record(None, CronRun { message, finished_at: Some(now), ..CronRun::new(at, state) })
+    };
+    if missed > 0 {
+        let message = format!(
+            "{}, because the cluster had no leader or its clock jumped",
+            describe_missed(job, missed, first)
+        );
+        builder.propose(without_run(first, CronRunState::Missed, message));
+    }
+    if starts {
+        match queue_run(builder.state(), job, due.latest, false, now) {
+            Ok(changes) => changes.into_iter().for_each(|change| builder.propose(change)),
+            Err(why) => builder.propose(without_run(due.latest, CronRunState::Skipped, why)),
+        }
+    }
+}
+
+/// The scheduled times whose start, including the spread, has come.
+pub(super) fn due(job: &CronJob, now: WallTime) -> Option<Due> {
+    let until = before(now, job.offset());
+    schedule::due(&job.spec.schedule, job.created_at, job.next.filter(|next| *next <= until)?, until)
+}
+
+/// Whether a scheduled time is within the catch-up window.
+pub(super) fn may_start(job: &CronJob, at: WallTime, now: WallTime) -> bool {
+    now.since(at.after(job.offset())) <= job.spec.catch_up.max(START_GRACE)
+}
+
+pub(super) fn describe_missed(job: &CronJob, count: u64, first: WallTime) -> String {
+    match count {
+        1 => format!("missed its run at {}", format_time(job, first)),
+        _ => format!("missed {count} runs since {}", format_time(job, first)),
+    }
+}
+
+fn before(time: WallTime, by: Duration) -> WallTime {
+    WallTime(time.0.saturating_sub(u64::try_from(by.as_millis()).unwrap_or(u64::MAX)))
+}

@@ -1,0 +1,91 @@
+//! Cron jobs whose runs fail, are missed or make no progress.
+
+use super::{Kind, Problem, Severity, Subject};
+use crate::model::{CronJob, CronRun, CronRunState};
+use crate::state::State;
+use crate::time::Timestamp;
+use crate::unschedulable;
+
+/// How many scheduled times in a row may be skipped or replaced before that is a problem.
+const OVERLAPS_MAX: usize = 2;
+
+/// Replaces the problems of runs with at most one problem for each cron job.
+pub(super) fn summarize_runs(state: &State, found: &mut Vec<Problem>, now: Timestamp) {
+    let is_of_run = |problem: &mut Problem| matches!(problem.subject, Subject::Service(_, id) if state.service(id).is_some_and(|it| it.run_of.is_some()));
+    let mut of_runs: Vec<Problem> = found.extract_if(.., is_of_run).collect();
+    of_runs.sort();
+    found.extend(state.cron_jobs().filter_map(|job| {
+        let degraded = blocked_run(state, job, &of_runs).or_else(|| bad_result(job));
+        let severity = if degraded.is_some() { Severity::Degraded } else { Severity::Warning };
+        let (run, message) = degraded.or_else(|| overrun(job))?;
+        Some(Problem {
+            severity,
+            kind: Kind::Cron,
+            subject: Subject::CronJob(job.name.clone()),
+            since: Some(Timestamp(run.finished_at.unwrap_or(run.scheduled_at).0).min(now)),
+            message,
+            command: format!("rswarm why --type cron {}", job.name),
+        })
+    }));
+}
+
+fn blocked_run<'a>(state: &State, job: &'a CronJob, of_runs: &[Problem]) -> Option<(&'a CronRun, String)> {
+    job.active_runs().find_map(|run| {
+        let why = match run.service {
+            Some(id) => {
+                let problem = of_runs
+                    .iter()
+                    .find(|it| it.subject.name() == run.name && it.severity != Severity::Warning);
+                let without_nodes = || {
+                    let reasons = state
+                        .tasks_of(id)
+                        .next()
+                        .is_none()
+                        .then(|| unschedulable::global_service_reasons(state, id));
+                    reasons?.into_iter().next()
+                };
+                problem.map(|it| it.message.clone()).or_else(without_nodes)?
+            }
+            None => {
+                let mut tasks = job
+                    .history
+                    .iter()
+                    .filter_map(|it| it.service)
+                    .flat_map(|id| state.possibly_running_tasks(id));
+                let task = tasks.find(|task| state.is_lost(task))?;
+                format!("waits for {} on the lost node {}", task.name(), state.node_of_task(task)?.hostname)
+            }
+        };
+        Some((run, format!("run {}: {why}", run.name)))
+    })
+}
+
+fn bad_result(job: &CronJob) -> Option<(&CronRun, String)> {
+    let run = job.last_result()?;
+    match run.state {
+        CronRunState::Failed => Some((run, format!("run {} failed: {}", run.name, run.message))),
+        CronRunState::Missed => Some((run, run.message.clone())),
+        _ => None,
+    }
+}
+
+/// Reports runs that take so much longer than the schedule's interval that they may hang.
+fn overrun(job: &CronJob) -> Option<(&CronRun, String)> {
+    let active = job.active_runs().next()?;
+    let streak = |state| {
+        let ended = job.history.iter().rev().filter(|run| !run.is_active());
+        let recent = ended
+            .take_while(|run| state == CronRunState::Replaced || Some(run.scheduled_at) > active.started_at);
+        recent.take_while(|run| run.state == state).count()
+    };
+    let message = match (streak(CronRunState::Skipped), streak(CronRunState::Replaced)) {
+        (count, _) if count > OVERLAPS_MAX => {
+            format!("run {} is still active, so the last {count} scheduled times were skipped", active.name)
+        }
+        (_, count) if count > OVERLAPS_MAX => {
+            format!("the last {count} runs were replaced before they finished")
+        }
+        _ => return None,
+    };
+    Some((active, message))
+}

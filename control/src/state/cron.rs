@@ -1,0 +1,70 @@
+//! Cron jobs in the state, and the changes that follow from them.
+
+use super::{Change, State};
+use crate::model::{CronJob, CronRun, CronRunState, EnvVar, Service, ServiceSpec};
+use crate::schedule::format_utc;
+use crate::time::WallTime;
+use std::sync::Arc;
+
+/// The environment variable that identifies a run, for use as an idempotency key.
+const RUN_VARIABLE: &str = "RSWARM_RUN";
+
+impl State {
+    /// The cron job with this name.
+    pub fn cron_job(&self, name: &str) -> Option<&Arc<CronJob>> {
+        self.cron_jobs.get(name)
+    }
+
+    /// Whether a service is a run whose interrupted tasks must not be replaced.
+    pub(crate) fn runs_at_most_once(&self, service: &Service) -> bool {
+        service.run_of.as_ref().and_then(|name| self.cron_job(name)).is_some_and(|job| job.spec.at_most_once)
+    }
+}
+
+impl CronJob {
+    /// The spec of a run's service. Every manager derives it, so that log entries need not repeat the template.
+    pub(crate) fn run_spec(&self, run: &CronRun) -> ServiceSpec {
+        let mut spec = ServiceSpec { name: run.name.clone(), ..self.job.clone() };
+        let task = Arc::make_mut(&mut spec.task);
+        let key = format!("{}/{}", self.name, format_utc(run.scheduled_at));
+        for container in &mut task.containers {
+            container.env.retain(|variable| variable.name != RUN_VARIABLE);
+            container.env.push(EnvVar { name: RUN_VARIABLE.into(), value: key.clone() });
+        }
+        for rule in task.placement.affinities.iter_mut().filter(|rule| rule.service == self.name) {
+            rule.service.clone_from(&run.name);
+        }
+        spec
+    }
+
+    /// The change that stores a run in the history.
+    pub(crate) fn record(&self, was: Option<CronRunState>, run: CronRun) -> Change {
+        Change::RecordCronRun { name: self.name.clone(), was, run }
+    }
+
+    /// The change that sets the next scheduled time.
+    pub(crate) fn advance(&self, anchor: WallTime, next: Option<WallTime>, missed: u64) -> Change {
+        Change::AdvanceCronJob {
+            name: self.name.clone(),
+            version: self.version,
+            was: self.next,
+            next,
+            anchor,
+            missed,
+        }
+    }
+
+    /// The changes that record the result of an active run, and keep its service from running any more tasks.
+    pub(crate) fn end_run(
+        &self,
+        state: &State,
+        run: &CronRun,
+        (result, message): (CronRunState, String),
+        now: WallTime,
+    ) -> Vec<Change> {
+        let service = run.service.and_then(|id| state.service(id)).filter(|it| it.expired_at.is_none());
+        let expire = service.map(|it| Change::ExpireJob { service: it.id, spec_version: it.spec_version });
+        let ended = CronRun { state: result, message, finished_at: Some(now), ..run.clone() };
+        expire.into_iter().chain([self.record(Some(run.state), ended)]).collect()
+    }
+}

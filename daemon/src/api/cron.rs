@@ -1,0 +1,131 @@
+//! Handles requests about cron jobs.
+
+use super::control::{Control, is_repeated, parse_spec, rejected, request_id};
+use super::hidden;
+use crate::rpc::Reply;
+use crate::rpc::container_access::is_viewer;
+use rswarm_control::admission::{CronAction, Request as AdmissionRequest, find_cron_job};
+use rswarm_control::model::{CronJob, CronSpec};
+use rswarm_control::state::{RequestId, State};
+use rswarm_control::{WallTime, cron, volumes};
+use rswarm_proto::v1 as pb;
+use std::sync::Arc;
+use tonic::{Request, Response, Status};
+
+/// The number of start times in a response.
+const UPCOMING_COUNT: usize = 3;
+
+#[tonic::async_trait]
+impl pb::cron_jobs_server::CronJobs for Control {
+    async fn list_cron_jobs(
+        &self,
+        request: Request<pb::ListCronJobsRequest>,
+    ) -> Reply<pb::ListCronJobsResponse> {
+        let view = self.read_state(&request).await?;
+        let jobs = match request.get_ref().name.as_str() {
+            "" => view.state.cron_jobs().cloned().collect(),
+            name => vec![find_cron_job(&view.state, name).map_err(rejected)?],
+        };
+        let mut cron_jobs: Vec<pb::CronJob> = jobs.iter().map(|job| pb::CronJob::from(&**job)).collect();
+        if is_viewer(&request) {
+            cron_jobs.iter_mut().filter_map(|job| job.job.as_mut()).for_each(hidden::mask_service_spec);
+        }
+        view.respond(pb::ListCronJobsResponse { cron_jobs })
+    }
+
+    async fn create_cron_job(
+        &self,
+        request: Request<pb::PutCronJobRequest>,
+    ) -> Reply<pb::PutCronJobResponse> {
+        self.put_cron_job(request, false).await
+    }
+
+    async fn update_cron_job(
+        &self,
+        request: Request<pb::PutCronJobRequest>,
+    ) -> Reply<pb::PutCronJobResponse> {
+        self.put_cron_job(request, true).await
+    }
+
+    async fn suspend_cron_job(
+        &self,
+        request: Request<pb::SuspendCronJobRequest>,
+    ) -> Reply<pb::PutCronJobResponse> {
+        let pb::SuspendCronJobRequest { name, suspended } = request.get_ref();
+        let action = if *suspended { CronAction::Suspend } else { CronAction::Resume };
+        let (state, _) = self.change_cron_job(request_id(&request)?, name, action).await?;
+        put_response(&state, name, Vec::new())
+    }
+
+    async fn run_cron_job(&self, request: Request<pb::CronJobRequest>) -> Reply<pb::CronRun> {
+        let name = &request.get_ref().name;
+        let (state, now) = self.change_cron_job(request_id(&request)?, name, CronAction::Run).await?;
+        let job = find_cron_job(&state, name).map_err(rejected)?;
+        let mut manual = job.history.iter().rev().filter(|run| run.manual);
+        // Admission moves a run by whole seconds if another has its time. A repeated request has no run of its own.
+        let own = manual
+            .clone()
+            .find(|run| run.scheduled_at >= now && run.scheduled_at.since(now).subsec_millis() == 0);
+        let run = own.or_else(|| manual.next());
+        let run =
+            run.ok_or_else(|| Status::not_found(format!("the run is no longer in the history of {name}")))?;
+        Ok(Response::new(run.into()))
+    }
+
+    async fn remove_cron_job(
+        &self,
+        request: Request<pb::CronJobRequest>,
+    ) -> Reply<pb::RemoveCronJobResponse> {
+        self.change_cron_job(request_id(&request)?, &request.get_ref().name, CronAction::Remove).await?;
+        Ok(Response::new(pb::RemoveCronJobResponse {}))
+    }
+}
+
+impl Control {
+    async fn put_cron_job(
+        &self,
+        request: Request<pb::PutCronJobRequest>,
+        is_update: bool,
+    ) -> Reply<pb::PutCronJobResponse> {
+        let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
+        let pb::PutCronJobRequest { spec, job, networks, version } = request.into_inner();
+        let spec = spec.ok_or_else(|| Status::invalid_argument("spec: is missing"))?;
+        let spec =
+            CronSpec::try_from(spec).map_err(|error| Status::invalid_argument(format!("spec.{error}")))?;
+        let mut job = Box::new(parse_spec(job)?);
+        let (name, state) = (job.name.clone(), self.read_linearizable().await?);
+        if is_repeated(&state, request_id) {
+            return put_response(&state, &name, Vec::new());
+        }
+        let before = is_update.then(|| find_cron_job(&state, &name)).transpose().map_err(rejected)?;
+        let before = before.as_ref().map(|before| &before.job);
+        let mut warnings = self.pin_digests(&origin_node, &mut job, before).await?.warnings;
+        warnings.extend(volumes::missing_data_warnings(&state, &job, before));
+        let action = match is_update {
+            true => CronAction::Update { version, spec, job, networks },
+            false => CronAction::Create { spec, job, networks },
+        };
+        let (state, _) = self.change_cron_job(request_id, &name, action).await?;
+        put_response(&state, &name, warnings)
+    }
+
+    /// Returns the resulting state, and the time of the request.
+    async fn change_cron_job(
+        &self,
+        request_id: Option<RequestId>,
+        name: &str,
+        action: CronAction,
+    ) -> Result<(Arc<State>, WallTime), Status> {
+        let now = self.manager()?.wall_time().await?;
+        let (_, state) = self
+            .admit(request_id, AdmissionRequest::ChangeCronJob { name: name.to_owned(), action, now })
+            .await?;
+        Ok((state, now))
+    }
+}
+
+fn put_response(state: &State, name: &str, warnings: Vec<String>) -> Reply<pb::PutCronJobResponse> {
+    let job: &CronJob = &*find_cron_job(state, name).map_err(rejected)?;
+    let upcoming_ms = cron::upcoming_starts(job).take(UPCOMING_COUNT).map(|at| at.0).collect();
+    Ok(Response::new(pb::PutCronJobResponse { cron_job: Some(job.into()), upcoming_ms, warnings }))
+}
