@@ -3,12 +3,17 @@
 
 use std::fmt::Write;
 
-const FILES: [&str; 11] = [
+const FILES: [&str; 16] = [
     "rswarm/v1/api.proto",
+    "rswarm/v1/backup_agent.proto",
+    "rswarm/v1/backup_store.proto",
+    "rswarm/v1/backups.proto",
     "rswarm/v1/builds.proto",
     "rswarm/v1/cluster.proto",
     "rswarm/v1/containers.proto",
+    "rswarm/v1/cron.proto",
     "rswarm/v1/insight.proto",
+    "rswarm/v1/schedules.proto",
     "rswarm/v1/tasks.proto",
     "rswarm/v1/types.proto",
     "rswarm/v1/uploads.proto",
@@ -40,6 +45,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         // These messages can contain secrets, so they get no derived `Debug`.
         .skip_debug(["rswarm.v1.Payload", "rswarm.v1.PayloadChunk", "rswarm.v1.AddPayloadRequest"])
+        .skip_debug(["rswarm.v1.BackupSource", "rswarm.v1.BackupDestination"])
         .compile_fds(descriptors)?;
     Ok(())
 }

@@ -117,6 +117,8 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
         .add_service(pb::tasks_server::TasksServer::new(control.clone()))
         .add_service(pb::insight_server::InsightServer::new(control.clone()))
         .add_service(pb::event_log_server::EventLogServer::new(control.clone()))
+        .add_service(pb::backups_server::BackupsServer::new(control.clone()))
+        .add_service(pb::cron_jobs_server::CronJobsServer::new(control.clone()))
         .add_service(api::builds::server(daemon.clone(), stop_builds.clone()))
         .add_service(api::registries::server(&daemon.host_services, manager))
         .add_service(pb::containers_server::ContainersServer::new(api::containers::ContainersService::new(

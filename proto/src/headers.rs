@@ -25,7 +25,9 @@ const INDEX_HEADER: &str = "rswarm-stale-index";
 const STALENESS_MS: &str = "rswarm-stale-unheard-ms";
 
 /// Calls that only read the state. Any manager serves them.
-const READ_METHODS: [&str; 9] = [
+const READ_METHODS: [&str; 11] = [
+    "/rswarm.v1.Backups/ListBackupPolicies",
+    "/rswarm.v1.CronJobs/ListCronJobs",
     "/rswarm.v1.Control/ListRoutes",
     "/rswarm.v1.Control/GetCluster",
     "/rswarm.v1.Control/ListNodes",

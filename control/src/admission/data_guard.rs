@@ -3,7 +3,7 @@
 use super::Rejection;
 use crate::ids::{NodeId, ServiceId};
 use crate::level;
-use crate::model::{Mount, NodeStatus, Service, Volume, VolumeKind, VolumeOrigin, VolumeScope};
+use crate::model::{CronJob, Mount, NodeStatus, Service, Volume, VolumeKind, VolumeOrigin, VolumeScope};
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
 use crate::volume_use::{VolumeIndex, VolumeSlot, VolumeUse, colocation_conflict, is_standalone, list};
@@ -42,6 +42,9 @@ pub(super) fn check(
             {
                 services.insert(*service);
             }
+            Change::PutCronJob { spec, job, .. } if has_mounts(job) => {
+                services.insert(CronJob::new((**spec).clone(), (**job).clone()).placeholder_service().id);
+            }
             Change::RemoveNode { node, .. }
             | Change::SetNodeStatus { node, status: NodeStatus::Left, .. } => {
                 more.extend(check_node_removal(state, *node, policy)?);
@@ -72,8 +75,9 @@ fn check_node_removal(state: &State, id: NodeId, policy: DataPolicy) -> Result<V
         };
         return Err(Rejection::FailedPrecondition(format!(
             "node {host} has data that services need: {}\nhelp: {fix}--force starts them with empty volumes, and \
-             --force --keep-volumes lets them wait until the machine joins again",
-            list(data)
+             --force --keep-volumes lets them wait until the machine joins again{}",
+            list(data),
+            state.restore_hint(&first.name)
         )));
     }
     let index = VolumeIndex::new(state);
@@ -116,7 +120,8 @@ fn check_services(
         let former = earlier.slots.iter().find(|it| (it.service.id, it.slot) == (unit.service.id, unit.slot));
         for used in unit.volume_uses.iter().filter(|used| used.in_placement_group) {
             // `service create` may reuse a name on another node, which only causes a warning.
-            let is_lenient = former.is_none() && unit.service.declaration.is_none();
+            let is_lenient =
+                former.is_none() && unit.service.declaration.is_none() && unit.service.run_of.is_none();
             let split = placement_conflict(after, &index, used);
             if let Some(why) = split.as_ref().filter(|_| !is_lenient && checked.insert(&used.name)) {
                 let was_split =
@@ -194,7 +199,7 @@ fn find_stranded_volume<'a>(
     let is_abandoned = policy == DataPolicy::Abandon && home.status.is_lost();
     let why = moves::immovable_reason(state, volume).or_else(|| is_abandoned.then(String::new))?;
     let name = &unit.service.spec.name;
-    let flag = match former.is_some() || unit.service.declaration.is_some() {
+    let flag = match former.is_some() && unit.service.run_of.is_none() || unit.service.declaration.is_some() {
         true => "--abandon-data".to_owned(),
         false => format!("`rswarm volume reset {}`", volume.name),
     };

@@ -80,8 +80,13 @@ pub fn restore(
     let new_epoch = membership::begin_epoch(&state, epoch, node, &bootstrap_node.addr).ok_or_else(|| {
         Rejection::FailedPrecondition("a restored cluster must have a later epoch than its backup".into())
     })?;
-    let changes = std::iter::once(new_epoch).chain(mark_former_nodes_suspect(&state)).collect();
+    let changes = std::iter::once(new_epoch).chain(mark_former_nodes_suspect(&state));
+    let changes = changes.chain(crate::backups::runs::suspend_after_restore(&state)).collect();
     apply(&mut state, &Proposal { changes, proposed_at: at })?;
+    let changes = super::cron::abandon_runs(&state, crate::time::WallTime(now.0));
+    if !changes.is_empty() {
+        apply(&mut state, &Proposal { changes, proposed_at: at })?;
+    }
     let raft_id = state.node(node).and_then(|node| node.raft).ok_or_else(no_cluster_error)?;
     Ok(RestoredCluster { state, node, member_id: raft_id })
 }

@@ -84,8 +84,10 @@ impl Explainer<'_> {
             task.is_live() && task.is_wanted() && self.state.node_loss_policy(task) == OnNodeLoss::Wait;
         let node = &self.state.node_of_task(task).filter(|_| waits && self.state.keeps_slot(task))?.hostname;
         let result = if self.volumes(task).is_empty() { "" } else { " without its data" };
+        let volumes = volume_use::required_volumes(self.state, task).into_iter();
+        let restore: String = volumes.map(|volume| self.state.restore_hint(&volume.name)).collect();
         Some(format!(
-            "bring {node} back, or run `rswarm node rm --force {node}` to start {} elsewhere{result}",
+            "bring {node} back, or run `rswarm node rm --force {node}` to start {} elsewhere{result}{restore}",
             task.name()
         ))
     }

@@ -213,7 +213,11 @@ impl<'a> SlotInspector<'a> {
                 let volumes = self.describe_local_data(task);
                 (
                     Kind::VolumeAway,
-                    format!("{name} is waiting for {}, which has its volume {volumes}", node.hostname),
+                    format!(
+                        "{name} is waiting for {}, which has its volume {volumes}{}",
+                        node.hostname,
+                        self.restore_hints(task)
+                    ),
                 )
             }
             None => (Kind::NoPlace, format!("{name} is pending: {}", task.note)),
@@ -247,6 +251,16 @@ impl<'a> SlotInspector<'a> {
         task.spec.volumes().map(str::to_owned).chain(others).collect::<Vec<_>>().join(", ")
     }
 
+    /// How to restore those of a task's volumes that have a backup and are on a lost node.
+    fn restore_hints(&self, task: &Task) -> String {
+        let volumes = crate::volume_use::required_volumes(self.state, task).into_iter();
+        let is_lost = |home| self.state.node(home).is_none_or(|node| node.status.is_lost());
+        volumes
+            .filter(|it| it.home.is_some_and(is_lost))
+            .map(|it| self.state.restore_hint(&it.name))
+            .collect()
+    }
+
     /// The problem of a task on a lost node that keeps its slot.
     fn pinned_to_lost_node(&self, task: &Task) -> Option<SlotProblem> {
         let node = self.state.node_of_task(task)?;
@@ -259,7 +273,10 @@ impl<'a> SlotInspector<'a> {
             ),
             _ => (
                 Kind::VolumeAway,
-                format!("{name} is waiting for {host}, which is down and has its volume {volumes}"),
+                format!(
+                    "{name} is waiting for {host}, which is down and has its volume {volumes}{}",
+                    self.restore_hints(task)
+                ),
             ),
         };
         Some(SlotProblem { kind, since: Some(node.status_since), message: text, is_down: true })

@@ -34,8 +34,11 @@ fn volume_problems(state: &State, listed: &VolumeListing) -> Vec<Problem> {
         });
     };
     if !volume.notice.is_empty() {
-        let text =
-            format!("{what} {}; run `rswarm volume dismiss {name}` to acknowledge this", volume.notice);
+        let text = format!(
+            "{what} {}; run `rswarm volume dismiss {name}` to acknowledge this{}",
+            volume.notice,
+            state.restore_hint(name)
+        );
         add(Severity::Degraded, None, text);
     }
     if !volume.failure.is_empty() {

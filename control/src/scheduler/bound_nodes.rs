@@ -47,6 +47,17 @@ pub(crate) fn for_task(state: &State, task: &Task) -> Option<BoundNodes> {
             String::new(),
         ));
     }
+    let is_backed_up = |used: &&VolumeUse| {
+        state
+            .backup_stops_tasks_on(&used.name)
+            .is_some_and(|node| task.slot.node().is_none_or(|it| it == node))
+    };
+    if let Some(VolumeUse { name, .. }) = uses.iter().find(is_backed_up) {
+        let reason = format!(
+            "volume {name} is being backed up with its tasks stopped; `rswarm volume backup cancel {name}` starts them now"
+        );
+        return Some(BoundNodes::restricted_to([], reason, String::new()));
+    }
     if let Some(node) = task.slot.node() {
         return Some(BoundNodes {
             nodes: [node].into(),
@@ -90,7 +101,10 @@ fn bind_to_home<'a>(state: &State, volumes: impl Iterator<Item = &'a Volume>) ->
         Some(_) => "it is being moved".to_owned(),
         None if !volume.failure.is_empty() => format!("its move has failed: {}", volume.failure),
         None if home.status.is_lost() || !volume.kind.is_managed() => {
-            format!("`rswarm volume reset {name}` starts elsewhere without that data")
+            format!(
+                "`rswarm volume reset {name}` starts elsewhere without that data{}",
+                state.restore_hint(name)
+            )
         }
         None if volume.origin == VolumeOrigin::Stored => {
             format!("`rswarm volume move {name} --to NODE` moves it")

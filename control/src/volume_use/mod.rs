@@ -91,7 +91,9 @@ pub(crate) fn required_volumes<'a>(state: &'a State, task: &Task) -> Vec<&'a Arc
 /// The name prefix of a slot's anonymous volumes, if they persist across its tasks. The node derives the rest of each
 /// name from the mount target.
 pub(crate) fn anonymous_prefix(service: &Service, slot: Slot) -> Option<String> {
-    let generation = service.declaration.as_ref()?.compose.as_ref()?.anonymous_generation;
+    // No later run would take them over.
+    let declaration = service.declaration.as_ref().filter(|_| service.run_of.is_none())?;
+    let generation = declaration.compose.as_ref()?.anonymous_generation;
     let slot = match slot {
         Slot::Replica(number) => number,
         Slot::Node(_) => 0,
@@ -179,7 +181,8 @@ impl Volume {
             ),
             VolumeState::Lost => format!(
                 "{what} was on {former}, which has left the cluster: join that machine again, or start empty with \
-                 `rswarm volume reset {name}`"
+                 `rswarm volume reset {name}`{}",
+                state.restore_hint(name)
             ),
             VolumeState::Unplaced | VolumeState::Placed => format!("{what} has no data yet"),
         }
@@ -244,7 +247,7 @@ fn host_path_use(
         return None;
     }
     let stack = service.declaration.as_ref().map(|declaration| &declaration.owner);
-    let owner = stack.or_else(|| service.spec.labels.get(STACK_LABEL)).unwrap_or(&service.spec.name);
+    let owner = stack.or_else(|| service.spec.labels.get(STACK_LABEL)).unwrap_or(service.workload_name());
     let path = placeholders.expand(source);
     let path = if path == "/" { &path } else { path.trim_end_matches('/') };
     // Scaling the service must not change the name that a slot uses.

@@ -154,7 +154,9 @@ impl VolumeContext<'_> {
         };
         // A new service is allowed to reuse a volume name on another node. Stacks and updates that do so are rejected.
         let is_new = |unit: &VolumeSlot| {
-            let is_checked = unit.service.declaration.is_some() || unit.service.revision > 1;
+            let is_checked = unit.service.declaration.is_some()
+                || unit.service.revision > 1
+                || unit.service.run_of.is_some();
             (!is_checked || volume.kind == VolumeKind::HostPath)
                 && unit.tasks.iter().all(|task| task.node.is_none())
         };

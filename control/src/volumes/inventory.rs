@@ -75,7 +75,8 @@ pub(crate) fn volumes_needed_on(state: &State, node: NodeId) -> Vec<(Arc<Volume>
         let users = index.users(&volume.name).filter(|(unit, used)| used.is_writable && !unit.fails_over());
         let waiting =
             users.filter(|(unit, _)| unit.is_active() || !crate::volume_use::is_standalone(&unit.service));
-        let services: BTreeSet<String> = waiting.map(|(unit, _)| unit.service.spec.name.clone()).collect();
+        let services: BTreeSet<String> =
+            waiting.map(|(unit, _)| unit.service.workload_name().clone()).collect();
         (!services.is_empty()).then(|| (volume.clone(), services.into_iter().collect()))
     });
     needed.collect()
@@ -148,9 +149,9 @@ pub(crate) fn find(state: &State, name: &str) -> Result<VolumeListing, Rejection
 /// The volumes referenced by services that do not belong to `owner`, including services without tasks.
 pub fn used_by_other_owners(state: &State, owner: &str) -> Vec<String> {
     let is_other = |name: &String| {
-        state
-            .service_by_name(name)
-            .is_some_and(|it| it.declaration.as_ref().is_none_or(|it| it.owner != owner))
+        let of_service = state.service_by_name(name).map(|it| &it.declaration);
+        let declaration = of_service.or_else(|| state.cron_job(name).map(|it| &it.declaration));
+        declaration.is_some_and(|it| it.as_ref().is_none_or(|it| it.owner != owner))
     };
     list_volumes(state).into_iter().filter(|it| it.services.iter().any(is_other)).map(|it| it.name).collect()
 }

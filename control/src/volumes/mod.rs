@@ -99,7 +99,7 @@ pub(crate) fn reconcile_volumes(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
     affected
 }
 
-/// The tasks that must stop, because their copy is no longer current or is about to be sealed.
+/// The tasks that must stop, because their copy is no longer current, or is about to be sealed or backed up.
 fn tasks_to_evict(state: &State, index: &VolumeIndex) -> BTreeSet<(ServiceId, TaskId)> {
     let runs = |task: &Task| task.is_live() && task.is_wanted();
     let mut evicted = BTreeSet::new();
@@ -119,6 +119,11 @@ fn tasks_to_evict(state: &State, index: &VolumeIndex) -> BTreeSet<(ServiceId, Ta
                 evicted.insert((task.service, task.id));
             }
         }
+    }
+    for name in state.backup_policies().map(|policy| &policy.volume) {
+        let tasks = state.backup_stops_tasks_on(name).into_iter().flat_map(|node| state.tasks_on(node));
+        let uses = |task: &Task| volume_use::task_uses(state, task).iter().any(|used| used.name == *name);
+        evicted.extend(tasks.filter(|task| runs(task) && uses(task)).map(|task| (task.service, task.id)));
     }
     evicted
 }

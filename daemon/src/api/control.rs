@@ -78,6 +78,10 @@ impl Control {
         }
     }
 
+    pub(super) fn member(&self) -> Result<Arc<Member>, Status> {
+        (self.member)().ok_or_else(|| Status::unavailable("this node is leaving the cluster"))
+    }
+
     pub(super) fn manager(&self) -> Result<Arc<Manager>, Status> {
         (self.manager)().ok_or_else(|| Status::unavailable("this node is not a manager"))
     }
@@ -103,7 +107,7 @@ impl Control {
     }
 
     /// The state to serve a read from. The read is linearizable unless the client allows stale reads.
-    async fn read_state<T>(&self, request: &Request<T>) -> Result<ReadView, Status> {
+    pub(super) async fn read_state<T>(&self, request: &Request<T>) -> Result<ReadView, Status> {
         let cluster = self.cluster()?;
         if request.metadata().get(STALE).is_none() {
             return Ok(ReadView { state: cluster.read_linearizable().await?, age: None });
@@ -150,8 +154,7 @@ impl Control {
         state: &State,
         operation: &AdmissionRequest,
     ) -> Result<(), Status> {
-        let member =
-            (self.member)().ok_or_else(|| Status::unavailable("this node is leaving the cluster"))?;
+        let member = self.member()?;
         super::upload_checks::check(&member, state, operation).await
     }
 }

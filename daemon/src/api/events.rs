@@ -24,13 +24,19 @@ impl pb::event_log_server::EventLog for Control {
         })?;
         let view = manager.cluster().view().clone();
         let (sender, receiver) = mpsc::channel(16);
-        crate::background::spawn(send_events(view, request.into_inner(), sender));
+        let is_viewer = crate::rpc::container_access::is_viewer(&request);
+        crate::background::spawn(send_events(view, request.into_inner(), is_viewer, sender));
         Ok(Response::new(stream_from_channel(receiver)))
     }
 }
 
 /// Sends the requested events until all are sent, or until the client disconnects.
-async fn send_events(view: StateView, request: pb::EventsRequest, sink: Sink<pb::EventBatch>) {
+async fn send_events(
+    view: StateView,
+    request: pb::EventsRequest,
+    is_viewer: bool,
+    sink: Sink<pb::EventBatch>,
+) {
     let mut watch = view.watch();
     let mut last_sent = None;
     loop {
@@ -58,6 +64,9 @@ async fn send_events(view: StateView, request: pb::EventsRequest, sink: Sink<pb:
                 forgotten: 0,
             })
             .collect();
+        if is_viewer {
+            batches.iter_mut().flat_map(|batch| &mut batch.events).for_each(super::hidden::mask_event);
+        }
         if forgotten != 0 {
             batches.insert(0, pb::EventBatch { events: Vec::new(), forgotten });
         }

@@ -10,11 +10,14 @@ pub fn services(services: &mut [pb::Service]) {
     for service in services {
         let previous = service.previous.iter_mut().filter_map(|revision| revision.spec.as_mut());
         let pending = service.pending.iter_mut().filter_map(|pending| pending.spec.as_mut());
-        for spec in service.spec.iter_mut().chain(previous).chain(pending) {
-            spec.task.iter_mut().for_each(mask_task_spec);
-            spec.spelling.iter_mut().for_each(|spelling| spelling.differences.clear());
-        }
+        service.spec.iter_mut().chain(previous).chain(pending).for_each(mask_service_spec);
     }
+}
+
+/// Hides the secrets of a service's spec, or of a cron job's template.
+pub fn mask_service_spec(spec: &mut pb::ServiceSpec) {
+    spec.task.iter_mut().for_each(mask_task_spec);
+    spec.spelling.iter_mut().for_each(|spelling| spelling.differences.clear());
 }
 
 /// Hides the secrets in the options of a volume.
@@ -47,8 +50,20 @@ pub fn mask_image(image: &mut pb::ImageDetails) {
     image.config = config.to_string().into();
 }
 
-/// Hides the command line of an exec, which may contain a password.
+/// Hides the hooks of a backup policy, which may contain a password, and the errors that may quote their output.
+pub fn mask_backup_policy(policy: &mut pb::BackupPolicy) {
+    let hooks = policy.spec.iter_mut().flat_map(|spec| [&mut spec.before, &mut spec.after]);
+    hooks.filter(|hook| !hook.is_empty()).for_each(|hook| *hook = vec![REDACTED.to_owned()]);
+    let errors = policy.last.iter_mut().chain(&mut policy.last_stored).map(|result| &mut result.error);
+    let errors = errors.chain(policy.verified.iter_mut().map(|verified| &mut verified.error));
+    errors.filter(|error| !error.is_empty()).for_each(|error| REDACTED.clone_into(error));
+}
+
+/// Hides the command line of an exec and the error of a backup, which may contain a password.
 pub fn mask_event(event: &mut pb::Event) {
+    if event.r#type == "backup" {
+        event.attributes.retain(|attribute| attribute.name != "error");
+    }
     if let Some((action, _)) = event.action.split_once(": ").filter(|(action, _)| action.starts_with("exec_"))
     {
         event.action = format!("{action}: {REDACTED}");
@@ -105,6 +120,15 @@ mod tests {
         let mut listed = [pb::Container { health_log, ..Default::default() }];
         containers(&mut listed);
         assert!(!format!("{listed:?}").contains("hunter2") && is_secret("RABBITMQ_ERLANG_COOKIE", "x"));
+    }
+
+    #[test]
+    fn backup_hooks_and_their_output_are_hidden() {
+        let spec = Some(pb::BackupSpec { before: vec!["-phunter2".into()], ..Default::default() });
+        let last = Some(pb::BackupResult { error: "hunter2".into(), ..Default::default() });
+        let mut policy = pb::BackupPolicy { spec, last, ..Default::default() };
+        mask_backup_policy(&mut policy);
+        assert!(!format!("{policy:?}").contains("hunter2"));
     }
 
     #[test]

@@ -2,12 +2,14 @@
 //! `rpc::access`. Validation rules are in `control::admission`, where they can be tested without a server.
 
 mod backup;
+mod backups;
 pub mod builds;
 mod certificates;
 mod cluster_volumes;
 pub mod containers;
 mod contents;
 pub mod control;
+mod cron;
 mod doctor;
 mod dry_run;
 mod events;

@@ -1,5 +1,6 @@
 //! A member's control port, which serves RPCs from other nodes.
 
+use super::backups::driver::drive_backups;
 use crate::blobs::Blobs;
 use crate::identity::tls;
 use crate::manager::{self, Manager, dispatcher::Dispatcher, session_encoder::SessionService};
@@ -21,7 +22,7 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// The largest message accepted, in bytes: a table or an assignment of a large cluster.
 const MESSAGE_MAX: usize = 64 << 20;
 
-/// Serves a member's control port until the member stops.
+/// Serves a member's control port, and drives the backups that are requested there, until the member stops.
 pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
     let identity = member.identity();
     let config = tls::control_server(member.credentials().clone(), ALPN)?;
@@ -59,6 +60,10 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
                 .max_encoding_message_size(MESSAGE_MAX),
         )
         .add_service(pb::insight_server::InsightServer::new(super::control::Control::for_member(member)))
+        .add_service(pb::backups_server::BackupsServer::new(super::control::Control::for_member(member)))
+        .add_service(pb::cron_jobs_server::CronJobsServer::new(super::control::Control::for_member(member)))
+        .add_service(pb::backup_agent_server::BackupAgentServer::new(member.agent().backup_service()))
+        .add_service(crate::backups::store::server(&member.host_services().config, member.clone()))
         // Workers request events on behalf of their containers.
         .add_service(pb::event_log_server::EventLogServer::new(super::control::Control::for_member(member)))
         .add_service(pb::tasks_server::TasksServer::new(super::control::Control::for_member(member)));
@@ -78,5 +83,8 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
         }
     };
     member.tracker().spawn_on(serving, port);
+    let (this, stop) = (member.clone(), member.stop_token().clone());
+    let driver = crate::supervisor::supervise("backups", stop.clone(), move || drive_backups(this.clone()));
+    member.tracker().spawn(stop.run_until_cancelled_owned(driver));
     Ok(())
 }

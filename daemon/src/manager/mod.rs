@@ -35,6 +35,7 @@ use leader::HeartbeatMonitor;
 use rswarm_control::ids::ClusterId;
 use rswarm_control::model::NodeStatus;
 use rswarm_raft::{ClusterEpoch, ClusterTag, Config, Log, Member, RaftId, Role};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,6 +95,8 @@ pub struct Leadership {
     /// The nodes' reports that have yet to be proposed.
     pub reports: dispatcher::PendingReports,
     pub leader_lease: leader_lease::LeaderLease,
+    /// The progress of the backups that are running, by volume.
+    pub backup_progress: watch::Sender<BTreeMap<String, rswarm_proto::v1::BackupProgress>>,
 }
 
 impl Manager {
@@ -291,6 +294,7 @@ async fn begin_leadership(
         manager_list,
         reports,
         leader_lease,
+        backup_progress: watch::Sender::default(),
     }))
 }
 

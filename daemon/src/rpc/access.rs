@@ -48,12 +48,17 @@ enum AllowedClients {
 }
 
 /// The allowed clients for each gRPC path. Paths that end in `*` cover a whole service.
-const ACCESS_RULES: [(&str, AllowedClients); 18] = [
+const ACCESS_RULES: [(&str, AllowedClients); 22] = [
     ("/rswarm.v1.Agent/*", AllowedClients::Manager),
+    ("/rswarm.v1.BackupAgent/*", AllowedClients::Manager),
+    // The handler further restricts this to managers, and to nodes that a manager has granted the repository.
+    ("/rswarm.v1.BackupStore/*", AllowedClients::Node),
+    ("/rswarm.v1.Backups/*", AllowedClients::Operator),
     ("/rswarm.v1.Blobs/*", AllowedClients::Node),
     ("/rswarm.v1.Builds/*", AllowedClients::Local),
     ("/rswarm.v1.Containers/*", AllowedClients::Local),
     ("/rswarm.v1.Control/*", AllowedClients::Operator),
+    ("/rswarm.v1.CronJobs/*", AllowedClients::Operator),
     ("/rswarm.v1.Dispatcher/*", AllowedClients::Member),
     ("/rswarm.v1.EventLog/*", AllowedClients::Operator),
     ("/rswarm.v1.Insight/*", AllowedClients::Operator),

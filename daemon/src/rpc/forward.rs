@@ -29,14 +29,25 @@ pub const HOP_HEADER: &str = "rswarm-hop";
 /// manager.
 pub const CALLER_HEADER: &str = "rswarm-caller";
 
-/// Services whose requests are a single message, which is buffered until there is a response.
-const BUFFERED_SERVICES: [&str; 2] = ["/rswarm.v1.Control/", "/rswarm.v1.Join/"];
+/// Services and methods whose requests are a single message, which is buffered until there is a response.
+const BUFFERED_SERVICES: [&str; 4] = [
+    "/rswarm.v1.Backups/ChangeBackupPolicy",
+    "/rswarm.v1.Control/",
+    "/rswarm.v1.CronJobs/",
+    "/rswarm.v1.Join/",
+];
 /// The largest message that is buffered, in bytes: more than any server accepts.
 const BUFFERED_BYTES_MAX: usize = 5 << 20;
 
 /// Services that only the leader can handle.
-const LEADER_SERVICES: [&str; 4] =
-    ["/rswarm.v1.Control/", "/rswarm.v1.Insight/", "/rswarm.v1.Join/", "/rswarm.v1.Tasks/"];
+const LEADER_SERVICES: [&str; 6] = [
+    "/rswarm.v1.Backups/",
+    "/rswarm.v1.Control/",
+    "/rswarm.v1.CronJobs/",
+    "/rswarm.v1.Insight/",
+    "/rswarm.v1.Join/",
+    "/rswarm.v1.Tasks/",
+];
 
 /// The leader, as seen from this manager.
 #[derive(Clone)]

@@ -45,4 +45,4 @@ macro_rules! opaque {
         }
     )+};
 }
-opaque!(Payload, PayloadChunk, AddPayloadRequest);
+opaque!(Payload, PayloadChunk, AddPayloadRequest, BackupSource, BackupDestination);

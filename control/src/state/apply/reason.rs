@@ -39,6 +39,10 @@ pub(super) fn desired_state_reason(state: &State, task: &Task, desired: Desired)
         if node.availability == Availability::Drain {
             return format!("its node {name} is drained").into();
         }
+        let is_backed_up = |volume: &&str| state.backup_stops_tasks_on(volume) == Some(id);
+        if let Some(volume) = task.spec.volumes().find(is_backed_up) {
+            return truncate_reason(&format!("stopped for a backup of volume {volume}"));
+        }
         if let Some(why) = service.move_reason(task.id) {
             return truncate_reason(&format!("rebalanced: {why}"));
         }

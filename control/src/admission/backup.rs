@@ -1,0 +1,283 @@
+//! Requests about backup policies and their runs. The empty volume name stands for the cluster.
+
+use super::{AdmissionResult, Rejection, RequestResult};
+use crate::backups::{self, Credentials, Destination, ParseError, runs, source};
+use crate::model::{
+    BackupPolicy, BackupResult, BackupSpec, BackupVerification, Consistency, Declaration, Retention,
+    Schedule, is_volume_name,
+};
+use crate::spelling::{sanitize_for_display, typo_hint};
+use crate::state::{Change, State};
+use crate::time::WallTime;
+use crate::volume_use::VolumeIndex;
+use crate::{level, schedule, support};
+use std::time::Duration;
+
+/// Maximum number of destinations of a policy.
+const DESTINATIONS_MAX: usize = 8;
+/// Maximum size of both hooks, which each run writes to the log again.
+const HOOK_BYTES_MAX: usize = 16 << 10;
+/// Maximum of the freeze limit and the hook timeout.
+const TIME_LIMIT_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// An operation on a backup policy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackupAction {
+    /// Create the policy, or replace its settings.
+    Set(Box<BackupSpec>),
+    /// Remove the policy, which cancels its run and keeps its snapshots.
+    Remove,
+    /// Ignore scheduled times.
+    Suspend,
+    /// Continue with the next scheduled time.
+    Resume,
+    /// Start a run now.
+    Run,
+    /// Fail the run in progress.
+    Cancel,
+    /// Stop or release the volume's tasks. Ignored if the run has ended.
+    StopWriters {
+        /// The run's ID.
+        run: u64,
+        /// Whether the tasks are stopped.
+        stop: bool,
+    },
+    /// Record the result of the run that it names. Ignored if that run has ended.
+    Finish(BackupResult),
+    /// Record the result of a verification. Ignored if there is no policy.
+    RecordVerification(BackupVerification),
+}
+
+pub(super) fn change(state: &State, volume: &str, action: &BackupAction, now: WallTime) -> AdmissionResult {
+    use BackupAction::*;
+    support::has_level(state, level::VOLUME_OBJECTS)?;
+    let mut policy = match (action, find(state, volume)) {
+        (Set(spec), _) => with_spec(state, volume, spec, None, now)?,
+        (StopWriters { .. } | Finish(_) | RecordVerification(_), Err(_)) => {
+            return Ok((Vec::new(), RequestResult::Done));
+        }
+        (_, found) => found?,
+    };
+    let (what, running) = (policy.describe(), policy.run.as_ref().map(|run| run.id));
+    match action {
+        Remove => return remove(state, volume),
+        Suspend if policy.suspended.is_empty() => {
+            (policy.suspended, policy.next) = ("by request".into(), None)
+        }
+        Resume => policy.suspended.clear(),
+        Run if running.is_some() => {
+            return Err(Rejection::FailedPrecondition(format!(
+                "a backup of {what} is already running; wait, or stop it with `{}`",
+                policy.command("cancel")
+            )));
+        }
+        Run => {
+            let run = runs::new_run(state, &VolumeIndex::new(state), &policy, now);
+            policy.run = Some(run.map_err(|error| Rejection::FailedPrecondition(error.to_string()))?);
+        }
+        Cancel if running.is_none() => {
+            return Err(Rejection::FailedPrecondition(format!("no backup of {what} is running")));
+        }
+        Cancel => {
+            runs::finish(&mut policy, BackupResult::failed("it was canceled"), now);
+            // A time that passed during the run would start another one at once.
+            policy.next = runs::next_time(&policy, now);
+        }
+        StopWriters { run, stop } => {
+            if let Some(run) = policy.run.as_mut().filter(|it| it.id == *run) {
+                run.stops_writers = *stop;
+            }
+        }
+        Finish(result) if running == Some(result.run) => runs::finish(&mut policy, result.clone(), now),
+        RecordVerification(result) => {
+            policy.verified =
+                Some(BackupVerification { error: runs::sanitize_error(&result.error), ..result.clone() });
+        }
+        Set(_) | Suspend | Finish(_) => {}
+    }
+    runs::update_schedule(&mut policy, now);
+    store(state, policy)
+}
+
+/// Sets a policy without a wall time; the control loop schedules it. A declared volume need not exist yet.
+pub(super) fn set(
+    state: &State,
+    volume: &str,
+    spec: &BackupSpec,
+    declaration: Option<&Declaration>,
+) -> AdmissionResult {
+    support::has_level(state, level::VOLUME_OBJECTS)?;
+    store(state, with_spec(state, volume, spec, declaration, WallTime(state.cluster_time().0))?)
+}
+
+pub(super) fn remove(state: &State, volume: &str) -> AdmissionResult {
+    let BackupPolicy { volume, version, .. } = find(state, volume)?;
+    Ok((vec![Change::SetBackupPolicy { volume, version, policy: None }], RequestResult::Done))
+}
+
+fn store(state: &State, policy: BackupPolicy) -> AdmissionResult {
+    let has_changed = state.backup_policy(&policy.volume).is_none_or(|existing| **existing != policy);
+    Ok((has_changed.then(|| policy.into_change()).into_iter().collect(), RequestResult::Done))
+}
+
+fn find(state: &State, volume: &str) -> Result<BackupPolicy, Rejection> {
+    state.backup_policy(volume).map(|policy| BackupPolicy::clone(policy)).ok_or_else(|| {
+        let names = state.backup_policies().map(|policy| policy.volume.as_str());
+        let hint = typo_hint(volume, names.filter(|name| !name.is_empty() && !volume.is_empty()));
+        let missing = BackupPolicy { volume: sanitize_for_display(volume), ..BackupPolicy::default() };
+        let (what, set) = (missing.describe(), missing.command("set"));
+        Rejection::NotFound(format!(
+            "{what} has no backup policy{hint}\nhelp: create one with `{set} --to DESTINATION`"
+        ))
+    })
+}
+
+/// Validates a spec, and returns the policy with it.
+fn with_spec(
+    state: &State,
+    volume: &str,
+    spec: &BackupSpec,
+    declaration: Option<&Declaration>,
+    now: WallTime,
+) -> Result<BackupPolicy, Rejection> {
+    let existing = find(state, volume).unwrap_or_default();
+    if let (Some(new), Some(old)) = (declaration, &existing.declaration)
+        && new.owner != old.owner
+    {
+        return Err(Rejection::AlreadyExists(format!(
+            "the backup policy of volume {volume} belongs to stack {}; remove x-backup from one of the stacks",
+            old.owner
+        )));
+    }
+    check_options(volume.is_empty(), spec).map_err(|why| Rejection::Invalid(why.into()))?;
+    if !spec.schedule.expressions.is_empty() || !spec.schedule.timezone.is_empty() {
+        // Retention uses the time zone even without scheduled times.
+        let daily = Schedule { expressions: vec!["0 12 * * *".into()], ..spec.schedule.clone() };
+        let checked = if spec.schedule.expressions.is_empty() { &daily } else { &spec.schedule };
+        schedule::validate(checked, now).map_err(|error| Rejection::Invalid(error.to_string()))?;
+    }
+    if !volume.is_empty() || declaration.is_some() {
+        check_volume(state, volume, spec, declaration.is_some())?;
+    }
+    check_destinations(state, volume, spec, &existing.spec)?;
+    Ok(BackupPolicy {
+        volume: volume.to_owned(),
+        next: existing.next.filter(|_| existing.spec.schedule == spec.schedule),
+        declaration: declaration.or(existing.declaration.as_ref()).cloned(),
+        spec: spec.clone(),
+        ..existing
+    })
+}
+
+fn check_options(is_cluster: bool, spec: &BackupSpec) -> Result<(), &'static str> {
+    let arguments = || spec.before.iter().chain(&spec.after);
+    let has_volume_options = spec.has_hooks()
+        || spec.consistency != Consistency::default()
+        || !(spec.freeze_max.is_zero() && spec.hook_timeout.is_zero() && spec.service.is_empty());
+    let rules = [
+        (
+            is_cluster && has_volume_options,
+            "consistency, hooks and a service apply only to backups of volumes",
+        ),
+        (!is_cluster && spec.images, "only backups of the cluster can include images"),
+        (
+            spec.consistency == Consistency::Hook && spec.before.is_empty(),
+            "consistency `hook` needs a `before` hook that makes the files consistent, such as a database dump",
+        ),
+        (
+            spec.consistency != Consistency::Freeze && !spec.freeze_max.is_zero(),
+            "a freeze limit applies only to consistency `freeze`; remove it, or set it to 0",
+        ),
+        (
+            spec.freeze_max.max(spec.hook_timeout) > TIME_LIMIT_MAX,
+            "the freeze limit and the hook timeout are at most 24h",
+        ),
+        (
+            [&spec.before, &spec.after].iter().any(|hook| hook.first().is_some_and(String::is_empty))
+                || arguments().any(|argument| argument.contains('\0')),
+            "a hook must name a command, and cannot contain NUL characters",
+        ),
+        (
+            arguments().map(|argument| argument.len() + 1).sum::<usize>() > HOOK_BYTES_MAX,
+            "the hooks are longer than 16 KiB; put them into a script in the container",
+        ),
+        (
+            spec.retention == Some(Retention::default()),
+            "the retention keeps no snapshots; set at least one count",
+        ),
+    ];
+    rules.into_iter().find(|(is_broken, _)| *is_broken).map_or(Ok(()), |(_, why)| Err(why))
+}
+
+fn check_volume(state: &State, name: &str, spec: &BackupSpec, is_declared: bool) -> Result<(), Rejection> {
+    if !is_volume_name(name) {
+        let why = if name.contains('/') { "is a host path" } else { "is not a volume name" };
+        let name = sanitize_for_display(name);
+        return Err(Rejection::Invalid(format!("`{name}` {why}; only named volumes can be backed up")));
+    }
+    let index = VolumeIndex::new(state);
+    source::check_supported(state, &index, name).map_err(Rejection::FailedPrecondition)?;
+    let names = || index.used_volumes().chain(index.volumes_with_copies()).chain(state.volume_map().keys());
+    if !is_declared && state.backup_policy(name).is_none() && !names().any(|other| other == name) {
+        let hint = typo_hint(name, names().map(String::as_str));
+        return Err(Rejection::NotFound(format!(
+            "no such volume: {name}{hint}\nhelp: `rswarm volume ls --cluster` lists the volumes"
+        )));
+    }
+    let is_checked = match spec.service.as_str() {
+        "" => spec.has_hooks(),
+        // The service may be in an inactive profile, or its new spec may be waiting for dependencies.
+        service => !is_declared || state.service_by_name(service).is_some_and(|it| it.pending.is_none()),
+    };
+    if is_checked
+        && backups::hook_service(state, name, spec).map_err(Rejection::FailedPrecondition)?.is_none()
+        && !is_declared
+    {
+        return Err(Rejection::FailedPrecondition(format!(
+            "hooks run in the container of a service, and no service writes to volume {name}"
+        )));
+    }
+    Ok(())
+}
+
+fn check_destinations(
+    state: &State,
+    volume: &str,
+    spec: &BackupSpec,
+    before: &BackupSpec,
+) -> Result<(), Rejection> {
+    if !(1..=DESTINATIONS_MAX).contains(&spec.destinations.len()) {
+        return Err(Rejection::Invalid(format!(
+            "a backup policy needs 1 to {DESTINATIONS_MAX} destinations, such as node:NAME or s3://BUCKET/PREFIX"
+        )));
+    }
+    let bad_credentials = |error: ParseError| {
+        Rejection::Invalid(match spec.credentials.as_str() {
+            "" => format!(
+                "{error}\nhelp: store a file of NAME=VALUE lines with `rswarm secret create SECRET FILE`, and name it \
+                 with --credentials, or with `credentials` in x-backup"
+            ),
+            secret => format!("secret {secret}: {error}"),
+        })
+    };
+    let credentials =
+        Credentials::parse(backups::credentials_file(state, &spec.credentials)?).map_err(bad_credentials)?;
+    let mut seen = Vec::new();
+    for text in &spec.destinations {
+        let destination =
+            text.parse::<Destination>().map_err(|error| Rejection::Invalid(error.to_string()))?;
+        if seen.contains(&destination) {
+            return Err(Rejection::Invalid(format!("destination {text} is listed twice")));
+        }
+        // A destination that has left the cluster fails its runs, but does not block deployments.
+        if let Destination::Node(name) = &destination
+            && !before.destinations.contains(text)
+        {
+            backups::destination_node(state, name)
+                .map_err(|error| error.with_object_prefix(&format!("destination {text}")))?;
+        }
+        credentials.check_for(&destination, volume).map_err(bad_credentials)?;
+        seen.push(destination);
+    }
+    Ok(())
+}

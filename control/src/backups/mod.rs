@@ -1,0 +1,28 @@
+//! Backups of volumes and of the cluster: when they run, where they go, and which are kept. The daemon carries out
+//! the runs that this module starts. See `docs/design/backups.md`.
+
+mod credentials;
+mod destination;
+pub mod missing;
+pub mod restore;
+mod retention;
+pub(crate) mod runs;
+pub(crate) mod source;
+pub mod verify;
+
+pub use credentials::{Credentials, credentials_file};
+pub use destination::{Destination, S3Location, destination_node, warnings};
+pub use retention::{SnapshotInfo, expired};
+pub use runs::overdue_since;
+pub(crate) use runs::reconcile;
+pub use source::{hook_service, unprotected_volumes};
+
+/// Why a destination or a credentials file is invalid. The message contains no secret.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ParseError(String);
+
+/// The prefix of a snapshot ID that restic also displays.
+pub fn short_id(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
+}

@@ -1,0 +1,168 @@
+//! Starts the runs that are due, and fails those that cannot finish. A run that has to wait leaves its scheduled time
+//! in the past, so any number of missed times lead to one run.
+
+use super::source::{StartError, current_copy, readable_copy};
+use crate::model::{BackupPolicy, BackupResult, BackupRun};
+use crate::plan::PlanBuilder;
+use crate::schedule;
+use crate::state::{Change, State};
+use crate::time::WallTime;
+use crate::volume_use::VolumeIndex;
+use std::cell::OnceCell;
+use std::time::Duration;
+
+/// A scheduled run waits while its node has this many runs.
+const RUNS_PER_NODE_MAX: usize = 2;
+/// A clock that is set back by less than this repeats no scheduled time.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(600);
+/// Maximum length of a stored error, in characters.
+const ERROR_CHARS_MAX: usize = 2000;
+
+/// The second scheduled time without a backup in any destination, if it has passed.
+pub fn overdue_since(policy: &BackupPolicy, now: WallTime) -> Option<WallTime> {
+    policy.next?;
+    let stored = policy.last_stored.as_ref().map(|result| result.started_at).unwrap_or_default();
+    let first = next_time(policy, stored.max(policy.scheduled_since))?;
+    next_time(policy, first).filter(|second| *second < now)
+}
+
+pub(crate) fn reconcile(builder: &mut PlanBuilder) {
+    super::verify::remove_leftovers(builder);
+    fail_interrupted_runs(builder);
+    let Some(now) = builder.wall_now else { return };
+    let mut policies: Vec<_> = builder.state().backup_policies().cloned().collect();
+    policies.sort_by_key(|policy| policy.next);
+    let index = OnceCell::new();
+    for before in policies {
+        let (state, mut policy) = (builder.state(), BackupPolicy::clone(&before));
+        update_schedule(&mut policy, now);
+        if policy.run.is_none() && policy.next.is_some_and(|next| next <= now) {
+            start_scheduled_run(state, index.get_or_init(|| VolumeIndex::new(state)), &mut policy, now);
+        }
+        if let Some(next) = policy.next.filter(|next| *next > now) {
+            builder.wake_at_wall(next);
+        }
+        if policy != *before {
+            builder.propose(policy.into_change());
+        }
+    }
+}
+
+/// Fills in the times of a new, changed or resumed policy, and corrects those from a clock that was ahead.
+pub(crate) fn update_schedule(policy: &mut BackupPolicy, now: WallTime) {
+    let horizon = now.after(CLOCK_TOLERANCE);
+    if policy.created_at == WallTime::default() || policy.created_at > horizon {
+        (policy.created_at, policy.next) = (now, None);
+    }
+    let skips_times = |next| next > horizon && next_time(policy, horizon).is_some_and(|time| time < next);
+    if policy.next.is_none_or(skips_times)
+        && let Some(next) = next_time(policy, now)
+    {
+        (policy.scheduled_since, policy.next) = (now, Some(next));
+    }
+}
+
+/// The run that would start now.
+pub(crate) fn new_run(
+    state: &State,
+    index: &VolumeIndex,
+    policy: &BackupPolicy,
+    now: WallTime,
+) -> Result<BackupRun, StartError> {
+    let (name, run) = (&policy.volume, unassigned_run(policy, now));
+    if name.is_empty() {
+        return Ok(run);
+    }
+    let (node, generation) = readable_copy(state, index, name)?;
+    // One run would freeze or stop the container in which the other runs its hooks.
+    for (unit, _) in index.users(name) {
+        if let Some(other) = unit.volume_uses.iter().find(|used| state.backup_run(&used.name).is_some()) {
+            return Err(StartError::Busy(format!(
+                "{} also uses volume {}, which is being backed up; try again afterwards",
+                unit.service.spec.name, other.name
+            )));
+        }
+    }
+    Ok(BackupRun { node: Some(node.id), generation, ..run })
+}
+
+/// Ends the run in progress, which also releases the tasks that it has stopped.
+pub(crate) fn finish(policy: &mut BackupPolicy, result: BackupResult, now: WallTime) {
+    let Some(BackupRun { id: run, started_at, .. }) = policy.run.take() else { return };
+    let error = match sanitize_error(&result.error) {
+        error if error.is_empty() && result.stored.is_empty() => "no snapshot was stored".to_owned(),
+        error => error,
+    };
+    let result = BackupResult { run, started_at, finished_at: now.max(started_at), error, ..result };
+    if !result.stored.is_empty() {
+        policy.last_stored = Some(result.clone());
+    }
+    policy.last = Some(result);
+}
+
+/// Forgets the runs of a restored cluster and suspends its policies, because the original may still be running.
+pub(crate) fn suspend_after_restore(state: &State) -> impl Iterator<Item = Change> {
+    state.backup_policies().map(|policy| {
+        let suspended = "the cluster was restored from a backup".to_owned();
+        BackupPolicy { suspended, next: None, run: None, ..BackupPolicy::clone(policy) }.into_change()
+    })
+}
+
+/// Makes an error, which may quote a hook or a server, one bounded line that is safe to print.
+pub(crate) fn sanitize_error(error: &str) -> String {
+    error.chars().map(|c| if c.is_control() { ' ' } else { c }).take(ERROR_CHARS_MAX).collect()
+}
+
+/// The first time after `after` at which a run is due.
+pub(crate) fn next_time(policy: &BackupPolicy, after: WallTime) -> Option<WallTime> {
+    let is_scheduled = policy.suspended.is_empty() && !policy.spec.schedule.expressions.is_empty();
+    is_scheduled.then(|| schedule::next_after(&policy.spec.schedule, policy.created_at, after))?
+}
+
+fn start_scheduled_run(state: &State, index: &VolumeIndex, policy: &mut BackupPolicy, now: WallTime) {
+    let runs = || state.backup_policies().filter_map(|other| other.run.as_ref());
+    match new_run(state, index, policy, now) {
+        Err(StartError::Busy(_)) => return,
+        Ok(run) if runs().filter(|other| other.node == run.node).count() >= RUNS_PER_NODE_MAX => return,
+        Ok(run) => policy.run = Some(run),
+        Err(StartError::Failed(error)) => {
+            policy.run = Some(unassigned_run(policy, now));
+            finish(policy, BackupResult::failed(error), now);
+        }
+    }
+    policy.next = next_time(policy, now);
+}
+
+/// The ID derives from the time, so that a restored cluster or a recreated policy reuses none that a node remembers.
+fn unassigned_run(policy: &BackupPolicy, now: WallTime) -> BackupRun {
+    let id = policy.last.as_ref().map_or(0, |last| last.run).saturating_add(1).max(now.0);
+    BackupRun { id, started_at: now, ..BackupRun::default() }
+}
+
+fn fail_interrupted_runs(builder: &mut PlanBuilder) {
+    // Stopped tasks do not wait for a new leader to learn the time.
+    let now = builder.wall_now.unwrap_or(WallTime(builder.now.0));
+    let running: Vec<_> = builder.state().backup_policies().filter(|it| it.run.is_some()).cloned().collect();
+    for policy in running {
+        let (state, mut policy) = (builder.state(), BackupPolicy::clone(&policy));
+        let Some(BackupRun { node: Some(node), generation, .. }) = policy.run else { continue };
+        let current = current_copy(state, &policy.volume).map(|(node, generation)| (node.id, generation));
+        let error = match state.node(node) {
+            None => "the volume's node was removed during the backup".to_owned(),
+            Some(node) if node.status.is_lost() => {
+                format!("node {} was lost during the backup", node.hostname)
+            }
+            // Tasks may be waiting for the move, so the backup yields and is repeated afterwards.
+            _ if state.volume(&policy.volume).is_some_and(|volume| volume.transfer.is_some()) => {
+                policy.next = policy.next.map(|next| next.min(now));
+                "a move of the volume interrupted the backup".to_owned()
+            }
+            _ if current != Ok((node, generation)) => {
+                "the volume was replaced or removed during the backup".to_owned()
+            }
+            _ => continue,
+        };
+        finish(&mut policy, BackupResult::failed(error), now);
+        builder.propose(policy.into_change());
+    }
+}

@@ -1,0 +1,209 @@
+//! Backup policies of volumes and of the cluster, with their runs and results.
+
+use super::{Declaration, Schedule};
+use crate::ids::NodeId;
+use crate::time::WallTime;
+use std::time::Duration;
+
+declare! {
+    /// The backups of one volume, or of the cluster.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct BackupPolicy [level 7] [wire BackupPolicy] {
+        /// The volume's name; empty for the cluster.
+        pub volume: String,
+        /// The index of the log entry that last changed the policy.
+        pub version: u64,
+        /// When it was created. `@every` counts from here.
+        pub created_at: WallTime [wire created_at_ms],
+        /// The user's settings.
+        pub spec: BackupSpec,
+        /// The apply set that it belongs to, if any.
+        pub declaration: Option<Declaration>,
+        /// Why scheduled times are ignored; empty if they are not.
+        pub suspended: String,
+        /// When the schedule was last changed or resumed. Earlier times do not make a backup overdue.
+        pub scheduled_since: WallTime [wire scheduled_since_ms],
+        /// The next scheduled time.
+        pub next: Option<WallTime> [wire next_ms],
+        /// The run in progress.
+        pub run: Option<BackupRun>,
+        /// The result of the latest run.
+        pub last: Option<BackupResult>,
+        /// The latest run that stored a snapshot in at least one destination.
+        pub last_stored: Option<BackupResult>,
+        /// The result of the latest `volume backup verify`.
+        pub verified: Option<BackupVerification>,
+    }
+}
+
+impl BackupPolicy {
+    /// What is backed up, for messages: `volume data` or `the cluster`.
+    pub fn describe(&self) -> String {
+        if self.volume.is_empty() { "the cluster".to_owned() } else { format!("volume {}", self.volume) }
+    }
+
+    /// The command line of a subcommand for this policy, for messages.
+    pub fn command(&self, subcommand: &str) -> String {
+        match self.volume.as_str() {
+            "" => format!("rswarm backup {subcommand}"),
+            volume => format!("rswarm volume backup {subcommand} {volume}"),
+        }
+    }
+}
+
+declare! {
+    /// When, how and where backups are made.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct BackupSpec [level 7] [wire BackupSpec, or default] {
+        /// The scheduled times. Without expressions, backups run only on request.
+        pub schedule: Schedule,
+        /// Where backups go: `node:NAME`, `s3://BUCKET/PREFIX` or `s3:https://HOST/BUCKET/PREFIX`.
+        pub destinations: Vec<String>,
+        /// The name of the secret with the password and the S3 keys; empty if none is needed.
+        pub credentials: String,
+        /// How writes are kept out of a snapshot.
+        pub consistency: Consistency,
+        /// How long writers may be frozen; zero for the default.
+        pub freeze_max: Duration [wire freeze_max_ns],
+        /// The command that runs before a snapshot.
+        pub before: Vec<String>,
+        /// The command that runs after a snapshot, even if that or `before` failed.
+        pub after: Vec<String>,
+        /// The time limit of each hook; zero for the default.
+        pub hook_timeout: Duration [wire hook_timeout_ns],
+        /// The service that runs the hooks and is verified; empty for the volume's only writer.
+        pub service: String,
+        /// Which snapshots are kept; `None` for the default.
+        pub retention: Option<Retention>,
+        /// Whether a cluster backup includes the images that no registry has.
+        pub images: bool,
+    }
+}
+
+impl BackupSpec {
+    /// How long writers may be frozen.
+    pub fn freeze_limit(&self) -> Duration {
+        if self.freeze_max.is_zero() { Duration::from_secs(2) } else { self.freeze_max }
+    }
+
+    /// The time limit of each hook.
+    pub fn hook_limit(&self) -> Duration {
+        if self.hook_timeout.is_zero() { Duration::from_secs(60) } else { self.hook_timeout }
+    }
+
+    /// Which snapshots are kept.
+    pub fn effective_retention(&self) -> Retention {
+        self.retention.unwrap_or(Retention {
+            last: 3,
+            hourly: 24,
+            daily: 7,
+            weekly: 4,
+            monthly: 0,
+            yearly: 0,
+        })
+    }
+
+    /// Whether a command runs before or after a snapshot.
+    pub fn has_hooks(&self) -> bool {
+        !self.before.is_empty() || !self.after.is_empty()
+    }
+}
+
+declare! {
+    /// How writes are kept out of a snapshot.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub enum Consistency [level 7] [wire Consistency, or default] {
+        /// The writers are frozen while the last changes are copied.
+        #[default]
+        Freeze = "freeze",
+        /// The writers are stopped while the last changes are copied.
+        Stop = "stop",
+        /// The files are read as they are between the hooks.
+        Hook = "hook",
+    }
+}
+
+declare! {
+    /// Which snapshots are kept: the latest ones, and the latest of each of so many periods that have one.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    #[allow(missing_docs, reason = "the names and types are self-explanatory")]
+    pub struct Retention [level 7] [wire Retention] {
+        pub last: u32,
+        pub hourly: u32,
+        pub daily: u32,
+        pub weekly: u32,
+        pub monthly: u32,
+        pub yearly: u32,
+    }
+}
+
+declare! {
+    /// A backup in progress.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct BackupRun [level 7] [wire BackupRun] {
+        /// Identifies the run among those of its volume, also after a restore.
+        pub id: u64,
+        /// The node that has the volume; `None` for the cluster, which the leader backs up.
+        pub node: Option<NodeId>,
+        /// The generation of the volume.
+        pub generation: u64,
+        /// When the run started.
+        pub started_at: WallTime [wire started_at_ms],
+        /// Whether the volume's tasks are stopped for the snapshot.
+        pub stops_writers: bool,
+    }
+}
+
+declare! {
+    /// The result of a run.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct BackupResult [level 7] [wire BackupResult] {
+        /// The [ID](BackupRun::id) of the run.
+        pub run: u64,
+        /// When the run started.
+        pub started_at: WallTime [wire started_at_ms],
+        /// When the run ended.
+        pub finished_at: WallTime [wire finished_at_ms],
+        /// Why the run failed, at one destination or at all; empty if it succeeded.
+        pub error: String,
+        /// The snapshots that were stored.
+        pub stored: Vec<StoredSnapshot>,
+        /// How long the writers were frozen or stopped.
+        pub paused: Duration [wire paused_ns],
+    }
+}
+
+impl BackupResult {
+    /// The result of a run that has stored nothing, without its ID and times.
+    pub fn failed(error: impl Into<String>) -> Self {
+        Self { error: error.into(), ..Self::default() }
+    }
+}
+
+declare! {
+    /// A complete snapshot in one destination.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct StoredSnapshot [level 7] [wire StoredSnapshot] {
+        /// The destination, as the policy names it.
+        pub destination: String,
+        /// The snapshot's ID in that destination.
+        pub id: String,
+        /// The size of its files.
+        pub total_bytes: u64,
+        /// The bytes that were sent to the destination.
+        pub sent_bytes: u64,
+    }
+}
+
+declare! {
+    /// The result of restoring a snapshot and running a health check on it.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct BackupVerification [level 7] [wire BackupVerification] {
+        /// The snapshot's ID.
+        pub snapshot: String,
+        /// When the verification ended.
+        pub at: WallTime [wire at_ms],
+        /// Why it failed; empty if it passed.
+        pub error: String,
+    }
+}

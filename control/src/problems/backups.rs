@@ -1,0 +1,66 @@
+//! Problems of backups: runs that have failed or are overdue, suspended policies, and failed verifications.
+
+use super::{Kind, Problem, Severity, Subject};
+use crate::backups::{overdue_since, short_id};
+use crate::model::BackupPolicy;
+use crate::schedule::format_utc;
+use crate::state::State;
+use crate::time::{Timestamp, WallTime};
+
+pub(super) fn backup_problems(state: &State, now: Timestamp) -> Vec<Problem> {
+    state.backup_policies().flat_map(|policy| policy_problems(policy, WallTime(now.0))).collect()
+}
+
+fn policy_problems(policy: &BackupPolicy, now: WallTime) -> Vec<Problem> {
+    let what = policy.describe();
+    let mut found = Vec::new();
+    let mut add = |severity, since: Option<WallTime>, message| {
+        let (since, command) = (since.map(|since| Timestamp(since.0)), policy.command("inspect"));
+        found.push(Problem {
+            severity,
+            kind: Kind::Backup,
+            subject: Subject::Cluster,
+            since,
+            message,
+            command,
+        });
+    };
+    if let Some(last) = policy.last.as_ref().filter(|last| !last.error.is_empty()) {
+        let outcome = if last.stored.is_empty() { "failed" } else { "partly failed" };
+        add(
+            Severity::Warning,
+            Some(last.finished_at),
+            format!("the last backup of {what} {outcome}: {}", last.error),
+        );
+    }
+    if let Some(since) = overdue_since(policy, now) {
+        let mut message = match &policy.last_stored {
+            Some(last) => {
+                format!("the backup of {what} is overdue; the newest is from {}", format_utc(last.started_at))
+            }
+            None => format!("the backup of {what} is overdue; none has been stored yet"),
+        };
+        if let Some(run) = &policy.run {
+            let (start, cancel) = (format_utc(run.started_at), policy.command("cancel"));
+            message += &format!("; a run has been in progress since {start}, and `{cancel}` stops it");
+        }
+        add(Severity::Degraded, Some(since), message);
+    }
+    if !policy.suspended.is_empty() {
+        let (why, resume) = (&policy.suspended, policy.command("resume"));
+        add(
+            Severity::Warning,
+            None,
+            format!("backups of {what} are suspended ({why}); `{resume}` resumes them"),
+        );
+    }
+    if let Some(verified) = policy.verified.as_ref().filter(|verified| !verified.error.is_empty()) {
+        let (id, error) = (short_id(&verified.snapshot), &verified.error);
+        add(
+            Severity::Warning,
+            Some(verified.at),
+            format!("backup {id} of {what} failed verification: {error}"),
+        );
+    }
+    found
+}

@@ -1,0 +1,52 @@
+//! State accessors for backup policies.
+
+use super::{Change, State};
+use crate::ids::NodeId;
+use crate::model::{BackupPolicy, BackupRun, Content, ContentKind};
+use std::sync::Arc;
+
+impl State {
+    /// The backup policy of a volume, or for the empty name that of the cluster.
+    pub fn backup_policy(&self, volume: &str) -> Option<&Arc<BackupPolicy>> {
+        self.backup_policies.get(volume)
+    }
+
+    /// The run in progress of that policy.
+    pub fn backup_run(&self, volume: &str) -> Option<&BackupRun> {
+        self.backup_policy(volume)?.run.as_ref()
+    }
+
+    /// A policy whose credentials are in this secret.
+    pub(crate) fn backup_policy_using(&self, content: &Content) -> Option<&Arc<BackupPolicy>> {
+        self.backup_policies()
+            .find(|it| content.kind == ContentKind::Secret && it.spec.credentials == content.name)
+    }
+
+    /// The node on which a backup keeps the tasks of this volume stopped.
+    pub(crate) fn backup_stops_tasks_on(&self, volume: &str) -> Option<NodeId> {
+        self.backup_run(volume).filter(|run| run.stops_writers)?.node
+    }
+
+    /// The end of a message about a volume's missing data; empty unless the volume may have a backup.
+    pub(crate) fn restore_hint(&self, volume: &str) -> String {
+        // A restored cluster does not know about the backups that were made after its own.
+        if !self.backup_policy(volume).is_some_and(|it| it.last_stored.is_some() || !it.suspended.is_empty())
+        {
+            return String::new();
+        }
+        let home = self.volume(volume).and_then(|volume| self.node(volume.home?));
+        let flag = if home.is_some_and(|home| !home.status.is_lost()) { " --replace" } else { "" };
+        format!("; `rswarm volume restore {volume} latest{flag}` restores its last backup")
+    }
+}
+
+impl BackupPolicy {
+    /// The change that stores this policy.
+    pub(crate) fn into_change(self) -> Change {
+        Change::SetBackupPolicy {
+            volume: self.volume.clone(),
+            version: self.version,
+            policy: Some(Box::new(self)),
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Carries out the backup runs in the replicated state while this node is the leader, and records their results.
+//! A new leader follows the runs of volumes from where they are, and starts that of the cluster again.
+
+use super::volume_run;
+use crate::backups::resolve;
+use crate::manager::{Leadership, Manager};
+use crate::member::Member;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use rswarm_control::admission::{BackupAction, Request};
+use rswarm_control::model::{BackupPolicy, BackupResult, BackupRun};
+use rswarm_proto::v1 as pb;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::Status;
+
+/// The delay after a failed write or call, and between checks whether this node has become a manager.
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Drives the runs during each of this member's terms as leader. Never returns.
+pub async fn drive_backups(member: Arc<Member>) {
+    loop {
+        if let Some(mut terms) = member.manager().map(|manager| manager.watch_leadership()) {
+            loop {
+                let term = terms.borrow_and_update().clone();
+                if let Some((leadership, manager)) = term.zip(member.manager()) {
+                    leadership.stop.run_until_cancelled(drive_term(&member, &manager, &leadership)).await;
+                }
+                if terms.changed().await.is_err() {
+                    break;
+                }
+            }
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn drive_term(member: &Arc<Member>, manager: &Manager, leadership: &Arc<Leadership>) {
+    let mut applied = manager.cluster().view().watch();
+    // A volume stays here until its node has been told of a cancellation, so that the next run comes after that.
+    let mut volumes = BTreeSet::new();
+    let mut drivers = FuturesUnordered::new();
+    loop {
+        for policy in manager.cluster().state().backup_policies() {
+            if let Some(run) = policy.run.clone().filter(|_| volumes.insert(policy.volume.clone())) {
+                drivers.push(RunDriver { member, manager, leadership, policy: policy.clone(), run }.drive());
+            }
+        }
+        tokio::select! {
+            Some(volume) = drivers.next() => { volumes.remove(&volume); }
+            changed = applied.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+/// One run, with its policy as this leader first saw it.
+pub(super) struct RunDriver<'a> {
+    pub(super) member: &'a Arc<Member>,
+    pub(super) manager: &'a Manager,
+    leadership: &'a Arc<Leadership>,
+    pub(super) policy: Arc<BackupPolicy>,
+    pub(super) run: BackupRun,
+}
+
+impl RunDriver<'_> {
+    /// Commits a change of the run. It is retried until the term ends, because stopped tasks may be waiting for it.
+    pub(super) async fn record(&self, action: BackupAction) {
+        loop {
+            let attempt = async {
+                let (volume, now) = (self.policy.volume.clone(), self.manager.wall_time().await?);
+                let request = Request::ChangeBackup { volume, action: action.clone(), now };
+                self.manager.cluster().admit(&request).await.map_err(Status::from)
+            };
+            let Err(error) = attempt.await else { return };
+            tracing::debug!(error = error.message(), "cannot record the state of a backup yet");
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Returns a function that publishes progress to the clients that watch the run.
+    pub(super) fn progress_reporter(&self) -> Arc<dyn Fn(pb::BackupProgress) + Send + Sync> {
+        let (sender, volume) = (self.leadership.backup_progress.clone(), self.policy.volume.clone());
+        Arc::new(move |progress| sender.send_modify(|all| drop(all.insert(volume.clone(), progress))))
+    }
+
+    /// Returns the volume's name once the run is no longer in the state.
+    async fn drive(self) -> String {
+        let volume = self.policy.volume.clone();
+        let result = tokio::select! {
+            result = self.execute() => Some(result),
+            () = self.wait_until_ended() => None,
+        };
+        let may_be_running = result.as_ref().is_none_or(|result| result.stored.is_empty());
+        if let Some(result) = result {
+            self.record(BackupAction::Finish(BackupResult { run: self.run.id, ..result })).await;
+        }
+        self.leadership.backup_progress.send_modify(|all| drop(all.remove(&volume)));
+        if may_be_running && let Some(node) = self.run.node {
+            volume_run::cancel(&self, node).await;
+        }
+        volume
+    }
+
+    async fn wait_until_ended(&self) {
+        let cluster = self.manager.cluster();
+        let mut applied = cluster.view().watch();
+        let is_running =
+            || cluster.state().backup_run(&self.policy.volume).is_some_and(|run| run.id == self.run.id);
+        while is_running() && applied.changed().await.is_ok() {}
+    }
+
+    async fn execute(&self) -> BackupResult {
+        let (mut destinations, mut unusable) = (Vec::new(), Vec::new());
+        for name in &self.policy.spec.destinations {
+            match self.resolve_destination(name) {
+                Ok(destination) => destinations.push(destination),
+                Err(error) => unusable.push((name, error)),
+            }
+        }
+        let result = match self.run.node {
+            _ if destinations.is_empty() => BackupResult::default(),
+            Some(node) => {
+                volume_run::follow(self, node, destinations).await.unwrap_or_else(BackupResult::failed)
+            }
+            None => {
+                let (member, spec, progress) =
+                    (self.member.clone(), self.policy.spec.clone(), self.progress_reporter());
+                crate::cluster_backup::run(member, spec, destinations, self.run.started_at, progress).await
+            }
+        };
+        // The destination may have received its snapshot under an earlier leader.
+        unusable.retain(|(name, _)| result.stored.iter().all(|stored| stored.destination != **name));
+        let mut errors: Vec<_> =
+            unusable.iter().map(|(name, error)| format!("{name}: {}", error.message())).collect();
+        errors.extend(Some(result.error).filter(|error| !error.is_empty()));
+        BackupResult { error: errors.join("; "), ..result }
+    }
+
+    fn resolve_destination(&self, name: &str) -> Result<pb::BackupDestination, Status> {
+        let state = self.manager.cluster().state();
+        let destination = resolve::destination(
+            &state,
+            name,
+            &resolve::credentials(&state, &self.policy.spec.credentials)?,
+        )?;
+        if self.run.node.is_some_and(|node| node.to_string() == destination.node) {
+            return Err(Status::failed_precondition(format!(
+                "the volume is on that node, so the backup would not leave it; choose another destination with `{} --to \
+                 DESTINATION`",
+                self.policy.command("set")
+            )));
+        }
+        Ok(destination)
+    }
+}

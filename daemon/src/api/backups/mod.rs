@@ -1,0 +1,84 @@
+//! The gRPC service `Backups`, and the leader's part in backup runs.
+
+pub(super) mod driver;
+mod policies;
+mod restore;
+mod snapshots;
+mod verify;
+mod volume_run;
+
+use super::control::{Control, rejected};
+use super::hidden;
+use crate::backups::Access;
+use crate::rpc::container_access::is_viewer;
+use crate::rpc::{Reply, Stream};
+use rswarm_control::admission::has_level;
+use rswarm_control::{backups, level};
+use rswarm_proto::v1 as pb;
+use tonic::{Request, Response, Status};
+
+#[tonic::async_trait]
+impl pb::backups_server::Backups for Control {
+    type WatchBackupStream = Stream<pb::BackupEvent>;
+    type RestoreVolumeBackupStream = Stream<pb::RestoreVolumeEvent>;
+    type VerifyVolumeBackupStream = Stream<pb::VerifyVolumeEvent>;
+
+    async fn list_backup_policies(
+        &self,
+        request: Request<pb::ListBackupPoliciesRequest>,
+    ) -> Reply<pb::ListBackupPoliciesResponse> {
+        let view = self.read_state(&request).await?;
+        let mut policies: Vec<pb::BackupPolicy> =
+            view.state.backup_policies().map(|it| it.as_ref().into()).collect();
+        if is_viewer(&request) {
+            policies.iter_mut().for_each(hidden::mask_backup_policy);
+        }
+        let unprotected_volumes = backups::unprotected_volumes(&view.state);
+        view.respond(pb::ListBackupPoliciesResponse { policies, unprotected_volumes })
+    }
+
+    async fn change_backup_policy(
+        &self,
+        request: Request<pb::ChangeBackupPolicyRequest>,
+    ) -> Reply<pb::ChangeBackupPolicyResponse> {
+        // Older managers do not report their clocks, so this comes before the wait for the time.
+        has_level(&self.cluster()?.state(), level::VOLUME_OBJECTS).map_err(rejected)?;
+        policies::change(self, request).await.map(Response::new)
+    }
+
+    async fn watch_backup(&self, request: Request<pb::WatchBackupRequest>) -> Reply<Self::WatchBackupStream> {
+        policies::watch(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_backup_snapshots(
+        &self,
+        request: Request<pb::ListBackupSnapshotsRequest>,
+    ) -> Reply<pb::BackupSnapshots> {
+        snapshots::list(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn restore_volume_backup(
+        &self,
+        request: Request<pb::RestoreVolumeBackupRequest>,
+    ) -> Reply<Self::RestoreVolumeBackupStream> {
+        restore::restore(self, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn verify_volume_backup(
+        &self,
+        request: Request<pb::VerifyVolumeBackupRequest>,
+    ) -> Reply<Self::VerifyVolumeBackupStream> {
+        verify::verify(self, request.into_inner()).await.map(Response::new)
+    }
+}
+
+impl Control {
+    /// This manager's access to repositories.
+    fn backup_access(&self) -> Result<Access, Status> {
+        let member = self.member()?;
+        Ok(Access::new(
+            &member.host_services().config.state_dir,
+            Some((member.node, member.dialer().clone())),
+        ))
+    }
+}

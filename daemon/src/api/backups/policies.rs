@@ -1,0 +1,142 @@
+//! Changes backup policies, and streams the progress of their runs.
+
+use crate::api::control::{Control, is_repeated, rejected, request_id};
+use crate::backups::{Repository, resolve};
+use crate::rpc::{Stream, stream_from_channel};
+use futures_util::future::try_join_all;
+use pb::backup_event::What;
+use pb::change_backup_policy_request::Action;
+use rswarm_control::admission::{self, BackupAction};
+use rswarm_control::model::BackupSpec;
+use rswarm_control::{State, backups};
+use rswarm_proto::v1 as pb;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tonic::{Request, Status};
+
+/// How long a new destination may take to accept a write.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
+
+pub(super) async fn change(
+    control: &Control,
+    request: Request<pb::ChangeBackupPolicyRequest>,
+) -> Result<pb::ChangeBackupPolicyResponse, Status> {
+    let request_id = request_id(&request)?;
+    let pb::ChangeBackupPolicyRequest { volume, action } = request.into_inner();
+    let action = match action.ok_or_else(|| Status::invalid_argument("action: is missing"))? {
+        Action::Set(spec) => {
+            let spec =
+                BackupSpec::try_from(spec).map_err(|error| Status::invalid_argument(error.to_string()))?;
+            BackupAction::Set(Box::new(spec))
+        }
+        Action::Remove(_) => BackupAction::Remove,
+        Action::Suspend(_) => BackupAction::Suspend,
+        Action::Resume(_) => BackupAction::Resume,
+        Action::Run(_) => BackupAction::Run,
+        Action::Cancel(_) => BackupAction::Cancel,
+    };
+    let (manager, before) = (control.manager()?, control.read_linearizable().await?);
+    let operation =
+        |now| admission::Request::ChangeBackup { volume: volume.clone(), action: action.clone(), now };
+    let mut warnings = Vec::new();
+    if let BackupAction::Set(spec) = &action {
+        if !is_repeated(&before, request_id) {
+            // An invalid policy must not create a repository.
+            admission::admit(&before, &operation(manager.wall_time().await?), before.cluster_time())
+                .map_err(rejected)?;
+            check_new_destinations(control, &before, &volume, spec).await?;
+        }
+        warnings = backups::warnings(&before, &volume, spec);
+    }
+    if let Some(declaration) = before.backup_policy(&volume).and_then(|policy| policy.declaration.as_ref())
+        && matches!(action, BackupAction::Set(_) | BackupAction::Remove)
+    {
+        let owner = &declaration.owner;
+        warnings.push(format!(
+            "stack {owner} declares this policy with x-backup, so its next deployment undoes the change"
+        ));
+    }
+    let (_, state) = control.admit(request_id, operation(manager.wall_time().await?)).await?;
+    let policy = state.backup_policy(&volume);
+    // The run may already have ended.
+    let run = state.backup_run(&volume).map(|run| run.id).or_else(|| Some(policy?.last.as_ref()?.run));
+    let run = run.filter(|_| action == BackupAction::Run).unwrap_or_default();
+    Ok(pb::ChangeBackupPolicyResponse { policy: policy.map(|policy| policy.as_ref().into()), warnings, run })
+}
+
+pub(super) async fn watch(
+    control: &Control,
+    request: pb::WatchBackupRequest,
+) -> Result<Stream<pb::BackupEvent>, Status> {
+    let leader_changed = || Status::unavailable("the leader has changed; the backup continues");
+    control.read_linearizable().await?;
+    let (cluster, leadership) =
+        (control.cluster()?, control.manager()?.leadership().ok_or_else(leader_changed)?);
+    let (sink, events) = mpsc::channel(4);
+    crate::background::spawn(async move {
+        let (mut applied, mut progress) = (cluster.view().watch(), leadership.backup_progress.subscribe());
+        let mut sent = None;
+        let end = loop {
+            if let Some(end) = result_of(&cluster.state(), &request).transpose() {
+                break end;
+            }
+            let current = progress.borrow_and_update().get(&request.volume).cloned();
+            // A slow client misses progress, so that the result is seen before a later run replaces it.
+            if current.is_some() && current != sent {
+                let _ = sink.try_send(Ok(pb::BackupEvent { what: current.clone().map(What::Progress) }));
+                sent = current;
+            }
+            tokio::select! {
+                () = sink.closed() => return,
+                () = leadership.stop.cancelled() => break Err(leader_changed()),
+                Ok(()) = applied.changed() => {}
+                Ok(()) = progress.changed() => {}
+            }
+        };
+        let _ = sink.send(end.map(|result| pb::BackupEvent { what: Some(What::Result(result)) })).await;
+    });
+    Ok(stream_from_channel(events))
+}
+
+/// The result of a run; `None` while it is in progress.
+fn result_of(state: &State, request: &pb::WatchBackupRequest) -> Result<Option<pb::BackupResult>, Status> {
+    let removed = || Status::not_found("the backup was canceled, because its policy was removed");
+    let policy = state.backup_policy(&request.volume).ok_or_else(removed)?;
+    if policy.run.as_ref().is_some_and(|run| run.id == request.run) {
+        return Ok(None);
+    }
+    let result = policy.last.iter().chain(&policy.last_stored).find(|result| result.run == request.run);
+    result.map(|result| Some(result.into())).ok_or_else(|| {
+        Status::not_found(format!(
+            "the result of this backup is no longer known; see `{}`",
+            policy.command("inspect")
+        ))
+    })
+}
+
+/// Writes to each destination that the policy has not used with these credentials.
+async fn check_new_destinations(
+    control: &Control,
+    state: &State,
+    volume: &str,
+    spec: &BackupSpec,
+) -> Result<(), Status> {
+    let (access, credentials) = (control.backup_access()?, resolve::credentials(state, &spec.credentials)?);
+    let existing = state.backup_policy(volume).filter(|policy| policy.spec.credentials == spec.credentials);
+    let mut checks = Vec::new();
+    for name in &spec.destinations {
+        if existing.is_some_and(|policy| policy.spec.destinations.contains(name)) {
+            continue;
+        }
+        let repository = Repository::new(&access, &resolve::destination(state, name, &credentials)?, volume);
+        checks.push(async move {
+            let why = match tokio::time::timeout(CHECK_TIMEOUT, repository.check_writable()).await {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(error)) => format!("{error:#}"),
+                Err(_) => format!("no response within {} s", CHECK_TIMEOUT.as_secs()),
+            };
+            Err(Status::failed_precondition(format!("cannot use destination {name}: {why}")))
+        });
+    }
+    try_join_all(checks).await.map(drop)
+}

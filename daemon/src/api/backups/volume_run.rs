@@ -1,0 +1,135 @@
+//! Follows the backup of a volume on the volume's node, and stops its tasks while the node needs that.
+
+use super::driver::{RETRY_DELAY, RunDriver};
+use crate::backups::store;
+use crate::rpc::dial::Purpose;
+use futures_util::future::join_all;
+use pb::backup_agent_client::BackupAgentClient;
+use rswarm_control::admission::BackupAction;
+use rswarm_control::model::{BackupResult, Consistency};
+use rswarm_control::{NodeId, backups};
+use rswarm_proto::v1 as pb;
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+/// The timeout of a call, and of each report. Nodes report every second.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// A run fails after this time without a report, even if its node still sends heartbeats.
+const UNREACHABLE_MAX: Duration = Duration::from_secs(60);
+/// Limits a run that is started again each time it has crashed its daemon.
+const ATTEMPTS_MAX: usize = 100;
+
+/// Starts the run unless the node knows it, and returns the node's result, or why there is none.
+pub(super) async fn follow(
+    driver: &RunDriver<'_>,
+    node: NodeId,
+    destinations: Vec<pb::BackupDestination>,
+) -> Result<BackupResult, String> {
+    let job = build_job(driver, destinations)?;
+    // A destination that has not granted access fails on the node, without affecting the others.
+    let mut grants = Vec::new();
+    for destination in &job.destinations {
+        grants.push(timeout(
+            RESPONSE_TIMEOUT,
+            store::grant(driver.member.dialer(), destination, &job.volume, node, true),
+        ));
+    }
+    let _grants = join_all(grants).await;
+    let (mut reported_at, mut attempts) = (Instant::now(), 0);
+    loop {
+        let error = match attach(driver, node, job.clone(), &mut reported_at).await {
+            Ok(result) => return BackupResult::try_from(result).map_err(|error| error.to_string()),
+            Err(error) => error,
+        };
+        attempts += 1;
+        let why = match error.code() {
+            Code::Unimplemented => "it runs an rswarm version without backups; upgrade it first",
+            Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition => error.message(),
+            _ if reported_at.elapsed() > UNREACHABLE_MAX || attempts == ATTEMPTS_MAX => error.message(),
+            _ => {
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            }
+        };
+        let host =
+            driver.manager.cluster().state().node(node).map_or(node.to_string(), |it| it.hostname.clone());
+        return Err(format!("cannot run the backup on {host}: {why}"));
+    }
+}
+
+/// Tells the node that the run has ended. A node that misses this cancels the run once no leader follows it.
+pub(super) async fn cancel(driver: &RunDriver<'_>, node: NodeId) {
+    let request = pb::WatchBackupRequest { volume: driver.policy.volume.clone(), run: driver.run.id };
+    let call = async { connect_agent(driver, node).await?.cancel_volume_backup(request).await };
+    if let Err(error) = with_timeout(call).await {
+        tracing::debug!(%node, error = error.message(), "cannot cancel a backup");
+    }
+}
+
+fn build_job(
+    driver: &RunDriver<'_>,
+    destinations: Vec<pb::BackupDestination>,
+) -> Result<pb::VolumeBackupJob, String> {
+    let RunDriver { member, manager, policy, run, .. } = driver;
+    let service = match policy.spec.has_hooks() {
+        true => backups::hook_service(&manager.cluster().state(), &policy.volume, &policy.spec)?,
+        false => None,
+    };
+    Ok(pb::VolumeBackupJob {
+        volume: policy.volume.clone(),
+        run: run.id,
+        generation: run.generation,
+        cluster: member.cluster.to_string(),
+        time_ms: run.started_at.0,
+        spec: Some((&policy.spec).into()),
+        destinations,
+        hook_service: service.map(|service| service.id.to_string()).unwrap_or_default(),
+    })
+}
+
+async fn attach(
+    driver: &RunDriver<'_>,
+    node: NodeId,
+    job: pb::VolumeBackupJob,
+    reported_at: &mut Instant,
+) -> Result<pb::BackupResult, Status> {
+    let call = async { connect_agent(driver, node).await?.run_volume_backup(job).await };
+    let mut reports = with_timeout(call).await?.into_inner();
+    let report_progress = driver.progress_reporter();
+    while let Some(report) = with_timeout(reports.message()).await? {
+        *reported_at = Instant::now();
+        if let Some(result) = report.result {
+            return Ok(result);
+        }
+        if let Some(progress) = report.progress {
+            report_progress(progress);
+        }
+        let stop = report.needs_writers_stopped;
+        if stop && driver.policy.spec.consistency != Consistency::Stop {
+            return Err(Status::failed_precondition(
+                "the policy no longer allows stopping the volume's tasks",
+            ));
+        }
+        let recorded =
+            driver.manager.cluster().state().backup_run(&driver.policy.volume).map(|run| run.stops_writers);
+        if recorded != Some(stop) {
+            driver.record(BackupAction::StopWriters { run: driver.run.id, stop }).await;
+        }
+    }
+    Err(Status::unavailable("its daemon has stopped"))
+}
+
+async fn connect_agent(driver: &RunDriver<'_>, node: NodeId) -> Result<BackupAgentClient<Channel>, Status> {
+    let found = driver.manager.cluster().state().node(node).filter(|node| !node.status.is_lost()).cloned();
+    let found = found.ok_or_else(|| Status::unavailable("the node is down"))?;
+    let channel = driver.member.dialer().probed_channel(&node.to_string(), &found.addr, Purpose::Calls).await;
+    channel.map(BackupAgentClient::new).map_err(|error| Status::unavailable(format!("{error:#}")))
+}
+
+async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    timeout(RESPONSE_TIMEOUT, call)
+        .await
+        .unwrap_or_else(|_| Err(Status::unavailable("the node is not responding")))
+}

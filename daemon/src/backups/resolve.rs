@@ -1,0 +1,33 @@
+//! Looks up what a node needs in order to use a destination: the credentials, and the address of a destination node.
+
+use bytes::Bytes;
+use rswarm_control::State;
+use rswarm_control::backups::{self, Destination};
+use rswarm_proto::v1 as pb;
+use tonic::Status;
+
+/// The credentials file in a secret; empty without a name.
+pub fn credentials(state: &State, secret: &str) -> Result<Bytes, Status> {
+    let file =
+        backups::credentials_file(state, secret).map_err(|error| Status::not_found(error.to_string()))?;
+    Ok(Bytes::copy_from_slice(file))
+}
+
+/// Resolves a destination as a user wrote it. A node that is down is an error.
+pub fn destination(
+    state: &State,
+    destination: &str,
+    credentials: &[u8],
+) -> Result<pb::BackupDestination, Status> {
+    let parsed =
+        destination.parse::<Destination>().map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let (name, credentials) = (destination.to_owned(), Bytes::copy_from_slice(credentials));
+    let resolved = pb::BackupDestination { name, credentials, ..Default::default() };
+    let Destination::Node(node) = parsed else { return Ok(resolved) };
+    let node = backups::destination_node(state, &node)
+        .map_err(|error| Status::failed_precondition(error.to_string()))?;
+    if node.status.is_lost() {
+        return Err(Status::failed_precondition(format!("node {} is down", node.hostname)));
+    }
+    Ok(pb::BackupDestination { node: node.id.to_string(), node_addr: node.addr.clone(), ..resolved })
+}
