@@ -1,0 +1,144 @@
+//! Parses one expression of a schedule.
+
+use crate::spelling::sanitize_for_display;
+use croner::parser::CronParser;
+use croner::{CronPattern, Weekday};
+use jiff::SignedDuration;
+use jiff::civil::Date;
+
+const EXPRESSION_BYTES_MAX: usize = 512;
+
+const MACROS: [(&str, &str); 7] = [
+    ("@hourly", "0 * * * *"),
+    ("@daily", "0 0 * * *"),
+    ("@midnight", "0 0 * * *"),
+    ("@weekly", "0 0 * * 0"),
+    ("@monthly", "0 0 1 * *"),
+    ("@yearly", "0 0 1 1 *"),
+    ("@annually", "0 0 1 1 *"),
+];
+
+/// The name and the values of each field.
+const FIELDS: [(&str, &str); 6] = [
+    ("second", "0-59"),
+    ("minute", "0-59"),
+    ("hour", "0-23"),
+    ("day of month", "1-31, `L`, `15W`"),
+    ("month", "1-12, JAN-DEC"),
+    ("day of week", "0-7, SUN-SAT, `5L`, `5#2`"),
+];
+
+pub(super) enum Expression {
+    /// `@every`, in milliseconds.
+    Interval(u64),
+    Pattern(Box<Pattern>),
+}
+
+/// The local dates and times that an expression with fields matches.
+pub(super) struct Pattern {
+    fields: CronPattern,
+    hours: Vec<u16>,
+    minutes: Vec<u16>,
+    seconds: Vec<u16>,
+    /// Whether neither the hour nor the minute is a wildcard.
+    pub(super) is_fixed_time: bool,
+}
+
+impl Pattern {
+    pub(super) fn matches_month(&self, date: Date) -> bool {
+        self.fields.month_match(date.month() as u32) == Ok(true)
+    }
+
+    pub(super) fn matches_date(&self, date: Date) -> bool {
+        let weekday = Weekday::from_days_from_sunday(date.weekday().to_sunday_zero_offset() as u32);
+        let (year, month, day) = (date.year().into(), date.month() as u32, date.day() as u32);
+        self.matches_month(date) && self.fields.day_match(year, month, day, weekday) == Ok(true)
+    }
+
+    /// The matching times of day that are not before `from`, in ascending seconds since midnight.
+    pub(super) fn times_from(&self, from: i64) -> impl Iterator<Item = i64> {
+        fn expand(values: &[u16], base: i64, unit: i64, from: i64) -> impl Iterator<Item = i64> {
+            let starts = values.iter().map(move |value| base + i64::from(*value) * unit);
+            starts.filter(move |start| start + unit > from)
+        }
+        expand(&self.hours, 0, 3600, from)
+            .flat_map(move |hour| expand(&self.minutes, hour, 60, from))
+            .flat_map(move |minute| expand(&self.seconds, minute, 1, from))
+    }
+}
+
+/// The error is the reason, with a fix.
+pub(super) fn parse(text: &str) -> Result<Expression, String> {
+    if text.len() > EXPRESSION_BYTES_MAX {
+        return Err(format!("it is longer than {EXPRESSION_BYTES_MAX} bytes"));
+    }
+    if text.chars().any(|c| !c.is_ascii_graphic() && c != ' ' && c != '\t') {
+        return Err("only printable ASCII characters are allowed".into());
+    }
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let first = words.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
+    if first.starts_with("cron_tz=") || first.starts_with("tz=") {
+        return Err("set the time zone with `--timezone`, or with `timezone` in a Compose file".into());
+    }
+    if text.contains('?') {
+        return Err("Quartz's `?` is not supported; use `*`, and note that Monday is 1 here".into());
+    }
+    match (first.as_str(), words.as_slice()) {
+        ("@every", [_, rest @ ..]) => parse_interval(&rest.join(" ")),
+        ("@reboot", _) => {
+            Err("a cluster has no boot time; to run a job once on each node, create a service \
+                               with `--mode global-job`"
+                .into())
+        }
+        (name, _) if name.starts_with('@') => match MACROS.iter().find(|(known, _)| *known == name) {
+            Some((_, fields)) if words.len() == 1 => parse(fields),
+            _ => Err("use `@hourly`, `@daily`, `@weekly`, `@monthly`, `@yearly` or `@every DURATION`".into()),
+        },
+        (_, &[minute, hour, day, month, weekday]) => parse_fields(["0", minute, hour, day, month, weekday]),
+        (_, words) => parse_fields(words.try_into().map_err(|_| {
+            format!(
+                "expected 5 fields (minute, hour, day of month, month, day of week), or 6 with leading \
+                 seconds, but found {}",
+                words.len()
+            )
+        })?),
+    }
+}
+
+fn parse_interval(text: &str) -> Result<Expression, String> {
+    let span = text.parse::<jiff::Span>().ok();
+    span.and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).ok())
+        .filter(|interval: &SignedDuration| interval.subsec_nanos() == 0)
+        .and_then(|interval| u64::try_from(interval.as_millis()).ok())
+        .map(Expression::Interval)
+        .ok_or_else(|| "`@every` needs a duration in whole seconds, such as `90s`, `1h30m` or `7d`".into())
+}
+
+fn parse_fields(words: [&str; 6]) -> Result<Expression, String> {
+    let [_, minute, hour, day, _, weekday] = words.map(|word| word.starts_with('*'));
+    // As in Vixie cron, either day field may match, unless one of them starts with `*`.
+    let parser = CronParser::builder().dom_and_dow(day || weekday).build();
+    let fields = parser.parse(&words.join(" ")).map_err(|_| describe_invalid_field(words))?.pattern;
+    Ok(Expression::Pattern(Box::new(Pattern {
+        hours: fields.hours.values(),
+        minutes: fields.minutes.values(),
+        seconds: fields.seconds.values(),
+        is_fixed_time: !minute && !hour,
+        fields,
+    })))
+}
+
+/// croner's errors do not name the field, so each is parsed by itself.
+fn describe_invalid_field(words: [&str; 6]) -> String {
+    let is_invalid = |index: &usize| {
+        let mut alone = ["*"; 6];
+        alone[*index] = words[*index];
+        CronParser::new().parse(&alone.join(" ")).is_err()
+    };
+    let index = (0..words.len()).find(is_invalid).unwrap_or_default();
+    let ((name, values), word) = (FIELDS[index], sanitize_for_display(words[index]));
+    format!(
+        "`{word}` is not a valid {name}; use {values}, `*`, a list (`1,3`), an ascending range (`1-5`) or a \
+         step (`*/2`, `1-5/2`)"
+    )
+}
