@@ -3,11 +3,16 @@
 //! The times of heartbeats stay in the leader's memory and never enter the log; only a change of a node's
 //! status does.
 
+mod clocks;
+
+pub use clocks::LeaderClock;
+
 use crate::ids::NodeId;
-use crate::model::{Node, NodeStatus, Observed};
+use crate::model::{Node, NodeStatus, Observed, Role};
 use crate::plan::{PlanBuilder, ReachableNodes, WaitReason, WaitSubject};
 use crate::state::{Change, State};
-use crate::time::Timestamp;
+use crate::time::{Timestamp, WallTime};
+use clocks::ManagerClocks;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,6 +60,7 @@ pub struct Heartbeats {
     /// The leader's own node.
     leader_node: Option<NodeId>,
     nodes: BTreeMap<NodeId, LastHeartbeat>,
+    clocks: ManagerClocks,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -67,7 +73,7 @@ struct LastHeartbeat {
 impl Heartbeats {
     /// Creates an empty record for a leader whose term began at `since`. Timeouts are measured from that time.
     pub fn new(since: Timestamp) -> Self {
-        Self { tracking_since: since, leader_node: None, nodes: BTreeMap::new() }
+        Self { tracking_since: since, ..Self::default() }
     }
 
     /// Sets the leader's own node, which is present even if it has not opened a session yet.
@@ -106,6 +112,25 @@ impl Heartbeats {
         beat.at = if beat.at.is_ahead_of(at) { at } else { beat.at.max(at) };
     }
 
+    /// Records the wall clock in a manager's heartbeat. Returns whether there was no recent reading of it, in which
+    /// case schedules may be waiting for this one.
+    pub fn record_manager_clock(&mut self, node: NodeId, wall: WallTime, at: Timestamp) -> bool {
+        let was_missing = self.clocks.read(node, at).is_none();
+        self.clocks.readings.insert(node, (wall, at));
+        was_missing
+    }
+
+    /// Records the leader's own clock. Until then, the wall time equals cluster time.
+    pub fn record_leader_clock(&mut self, clock: LeaderClock, at: Timestamp) {
+        self.clocks.leader = Some((clock, at));
+    }
+
+    /// The time that schedules follow: the median of the managers' wall clocks, or the leader's own with fewer than
+    /// three managers. `None` while too few have reported theirs to rule out a wrong clock.
+    pub fn wall_time(&self, state: &State, now: Timestamp) -> Option<WallTime> {
+        self.clocks.median(state.nodes().filter(|node| node.role == Role::Manager).map(|node| node.id), now)
+    }
+
     /// Records that the cluster's time was set back to `now`, so that no node's last heartbeat lies in the future.
     pub fn set_back(&mut self, now: Timestamp) {
         self.tracking_since = self.tracking_since.min(now);
@@ -121,6 +146,7 @@ impl Heartbeats {
     /// Forgets a removed node.
     pub fn remove_node(&mut self, node: NodeId) {
         self.nodes.remove(&node);
+        self.clocks.readings.remove(&node);
     }
 
     /// When this leader last received a heartbeat from a node.

@@ -3,7 +3,7 @@
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::model::{Desired, Node, PendingReason, Slot, Task};
 use crate::state::{Change, NewTask, State, Transaction};
-use crate::time::Timestamp;
+use crate::time::{Timestamp, WallTime};
 use std::any::Any;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -24,6 +24,8 @@ pub struct Plan {
 /// earlier steps, and the plan has the same effect on every manager.
 pub(crate) struct PlanBuilder {
     pub(crate) now: Timestamp,
+    /// The time that schedules follow, if the leader knows it.
+    pub(crate) wall_now: Option<WallTime>,
     /// The caches that the control loop keeps between passes.
     pub(crate) caches: Caches,
     /// Which nodes have sent the leader a heartbeat.
@@ -37,6 +39,7 @@ impl PlanBuilder {
     pub(crate) fn new(state: &State, now: Timestamp) -> Self {
         Self {
             now,
+            wall_now: None,
             caches: Caches::default(),
             reachable_nodes: ReachableNodes::All,
             transaction: Transaction::new(state.clone(), state.applied_index() + 1, now),
@@ -72,6 +75,13 @@ impl PlanBuilder {
     /// Requests another pass at `when`, even if nothing else happens.
     pub(crate) fn wake_at(&mut self, when: Timestamp) {
         self.plan.wake_at = Some(self.plan.wake_at.map_or(when, |wake| wake.min(when)));
+    }
+
+    /// Requests another pass at a wall time. While that is unknown, the next manager to report its clock causes one.
+    pub(crate) fn wake_at_wall(&mut self, when: WallTime) {
+        if let Some(wall_now) = self.wall_now {
+            self.wake_at(self.now.after(when.since(wall_now)));
+        }
     }
 
     /// Runs `work`, and returns the wakeup time that it requested, if any.

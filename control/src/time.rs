@@ -27,6 +27,23 @@ impl Timestamp {
     }
 }
 
+/// Milliseconds since the Unix epoch, by the managers' wall clocks. Schedules use it, because a [`Timestamp`] follows
+/// a clock step only gradually.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct WallTime(pub u64);
+
+impl WallTime {
+    /// The point in time `delay` later, rounded down to a millisecond.
+    pub fn after(self, delay: Duration) -> Self {
+        Self(Timestamp(self.0).after(delay).0)
+    }
+
+    /// The time since `earlier`; zero if that is in the future.
+    pub fn since(self, earlier: Self) -> Duration {
+        Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+}
+
 impl fmt::Debug for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{:03}s", self.0 / 1000, self.0 % 1000)

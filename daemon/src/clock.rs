@@ -4,7 +4,7 @@ use rswarm_containers::wall_clock;
 use rswarm_control::level;
 use rswarm_control::monotonic;
 use rswarm_control::state::State;
-use rswarm_control::time::Timestamp;
+use rswarm_control::time::{Timestamp, WallTime};
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -28,10 +28,9 @@ pub fn now() -> Timestamp {
 ///   [`Change::SetClockBack`](rswarm_control::Change::SetClockBack), which the leader proposes when it sees that
 ///   cluster time is ahead.
 pub fn cluster_time_after(seen: Timestamp) -> Timestamp {
-    let uptime = clock_gettime(ClockId::Boottime).tv_sec;
     let is_synchronized: &dyn Fn() -> bool =
         &|| CAN_BE_SET_BACK.load(Ordering::Relaxed) && wall_clock::is_synchronized();
-    CLOCK.time_after(now(), Instant::now(), seen, (uptime < BOOT_WINDOW_SECS).then_some(is_synchronized))
+    CLOCK.time_after(now(), Instant::now(), seen, (uptime() < BOOT_WINDOW).then_some(is_synchronized))
 }
 
 /// Observes a new state, in which cluster time may have been set back.
@@ -53,6 +52,27 @@ pub fn offset_ms() -> i64 {
     OFFSET_MS.load(Ordering::Relaxed)
 }
 
+/// Records the time that schedules follow, from a leader's heartbeat; 0 if the leader does not send it.
+pub fn remember_wall_time(wall_ms: u64) {
+    if wall_ms != 0 {
+        *WALL_TIME.lock().unwrap_or_else(PoisonError::into_inner) = Some((WallTime(wall_ms), uptime()));
+    }
+}
+
+/// The last time given to [`remember_wall_time`], plus the time elapsed since. Clock steps do not affect it.
+pub fn remembered_wall_time() -> Option<WallTime> {
+    let (time, at) = (*WALL_TIME.lock().unwrap_or_else(PoisonError::into_inner))?;
+    Some(time.after(uptime().saturating_sub(at)))
+}
+
+/// The time since boot, including time spent suspended.
+fn uptime() -> Duration {
+    clock_gettime(ClockId::Boottime).try_into().unwrap_or_default()
+}
+
+/// A wall time from a leader, and the uptime at which it arrived.
+static WALL_TIME: Mutex<Option<(WallTime, Duration)>> = Mutex::new(None);
+
 static OFFSET_MS: AtomicI64 = AtomicI64::new(0);
 /// Clock offsets below this value are ignored, because they might just be heartbeat latency.
 const OFFSET_MIN_MS: u64 = 5_000;
@@ -61,8 +81,8 @@ static CLOCK: MonotonicClock = MonotonicClock(Mutex::new(None));
 /// Whether all managers support setting cluster time back.
 static CAN_BE_SET_BACK: AtomicBool = AtomicBool::new(false);
 
-/// The period after boot, in seconds, during which the wall clock is expected to be set for the first time.
-const BOOT_WINDOW_SECS: i64 = 600;
+/// The period after boot during which the wall clock is expected to be set for the first time.
+const BOOT_WINDOW: Duration = Duration::from_secs(600);
 
 /// A monotonic clock: the last time returned, in microseconds, and when it was returned.
 struct MonotonicClock(Mutex<Option<(Instant, u64)>>);

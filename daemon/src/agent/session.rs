@@ -388,7 +388,7 @@ impl Session {
                         unconfirmed.pop_front();
                     }
                     last_heartbeat = Instant::now();
-                    let heartbeat = Up::Heartbeat(pb::Heartbeat { sequence });
+                    let heartbeat = Up::Heartbeat(pb::Heartbeat { sequence, wall_ms: crate::clock::now().0 });
                     up.try_send(pb::FromNode { what: Some(heartbeat) }).context("the connection is stalled")?;
                 }
                 Ok(()) = member_status.changed() => {
@@ -406,6 +406,7 @@ impl Session {
                         Some(Down::Heartbeat(reply)) => {
                             self.last_leader_contact.send_replace(Some(last));
                             crate::clock::note_cluster_time(reply.now_ms);
+                            crate::clock::remember_wall_time(reply.wall_ms);
                             let requested = Duration::from_millis(reply.pause_ms.into()).clamp(HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_MAX);
                             if requested != pause {
                                 pause = requested;

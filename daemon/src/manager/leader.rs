@@ -1,6 +1,8 @@
 //! The leader's loop: read the state, decide (`control::tick`), propose, and sleep until something changes.
 //! All state that the next leader needs is in the Raft log.
 
+mod wall_time;
+
 use super::cluster::{Cluster, WriteError};
 use super::leader_hint;
 use super::threads;
@@ -142,7 +144,8 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
             heartbeats.record_resume(now.after(RECONNECT_GRACE));
         }
         // Runs on another thread, because it may take long and other calls must be served.
-        let (last_heartbeats, mut moved_loop) = (heartbeats.heartbeats(), control_loop);
+        let last_heartbeats = heartbeats.lock_with_own_clock(&cluster, now).clone();
+        let mut moved_loop = control_loop;
         let (began, snapshot) = (Instant::now(), state.clone());
         let reconcile_pass = move || {
             let plan = moved_loop.reconcile(&snapshot, &last_heartbeats, now);

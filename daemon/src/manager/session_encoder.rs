@@ -198,6 +198,7 @@ mod tests {
                 confirmed: 2,
                 pause_ms: 0,
                 now_ms: 0,
+                wall_ms: 0,
             })),
             to_node(What::Managers(pb::ManagerList::default())),
             update(&[], vec![]),

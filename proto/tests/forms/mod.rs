@@ -193,7 +193,7 @@ fn from_node() -> BTreeMap<String, Vec<u8>> {
             follows_steps: true,
             addr: String::new(),
         }),
-        What::Heartbeat(pb::Heartbeat { sequence: 12 }),
+        What::Heartbeat(pb::Heartbeat { sequence: 12, wall_ms: 0 }),
         What::Reports(pb::TaskReports { reports: vec![(&report).into()] }),
         What::Taken(9),
         What::Missed(8),
@@ -229,7 +229,13 @@ fn to_node() -> BTreeMap<String, Vec<u8>> {
     };
     let all = [
         What::Assignment((&assignment).into()),
-        What::Heartbeat(pb::HeartbeatReply { sequence: 12, confirmed: 11, pause_ms: 500, now_ms: 0 }),
+        What::Heartbeat(pb::HeartbeatReply {
+            sequence: 12,
+            confirmed: 11,
+            pause_ms: 500,
+            now_ms: 0,
+            wall_ms: 0,
+        }),
         What::Managers(pb::ManagerList {
             managers: vec![manager],
             role: pb::Role::Manager.into(),

@@ -11,9 +11,10 @@ use super::{
     reaches_quorum, rejection_message, replace_lost_member, superseded_message,
 };
 use crate::clock;
-use rswarm_control::model::{Node, NodeStatus, Payload};
+use rswarm_control::model::{Node, NodeStatus, Payload, Role};
 use rswarm_control::root_ca;
 use rswarm_control::state::Report;
+use rswarm_control::time::WallTime;
 use rswarm_proto::convert;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::to_node::What as Down;
@@ -311,6 +312,14 @@ impl Session {
         self.sender.send(Ok(pb::ToNode { what: Some(what) })).await.map_err(|_| ())
     }
 
+    /// If the node is a manager, records its clock and returns the time that schedules follow.
+    fn exchange_clocks(&self, wall_ms: u64) -> Option<WallTime> {
+        let (state, heartbeats) = (self.manager.cluster().state(), &self.leadership.heartbeats);
+        state.node(self.node).filter(|node| node.role == Role::Manager)?;
+        heartbeats.record_manager_clock(self.node, wall_ms, clock::cluster_time_after(state.cluster_time()));
+        heartbeats.wall_time(self.manager.cluster())
+    }
+
     pub(super) async fn receive_messages(
         &self,
         incoming: &mut Streaming<pb::FromNode>,
@@ -353,6 +362,7 @@ impl Session {
                         confirmed,
                         pause_ms: pause.as_millis() as u32,
                         now_ms: clock::cluster_time_after(state.cluster_time()).0,
+                        wall_ms: self.exchange_clocks(heartbeat.wall_ms).map_or(0, |time| time.0),
                     };
                     // If the queue is full, drop the reply: the node detects a slow session by itself.
                     let _ = self.sender.try_send(Ok(pb::ToNode { what: Some(Down::Heartbeat(reply)) }));

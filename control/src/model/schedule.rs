@@ -1,0 +1,12 @@
+//! Schedules of cron jobs and backups. [`crate::schedule`] evaluates them.
+
+declare! {
+    /// When something recurs.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Schedule [level 7] [wire Schedule, or default] {
+        /// Cron expressions, as the user wrote them. A time is scheduled if any of them matches.
+        pub expressions: Vec<String>,
+        /// The IANA name of the time zone; empty for UTC.
+        pub timezone: String,
+    }
+}
