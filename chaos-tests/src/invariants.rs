@@ -7,6 +7,7 @@
 mod certificates;
 mod contents;
 mod rules;
+mod schedules;
 
 pub(crate) use certificates::has_gateway;
 
@@ -172,6 +173,17 @@ invariants! {
     NOT_RUN_AGAIN = "not run again",
         "A completed slot of a job is not run again, and a job stays within its concurrency limit.",
         Check::Step(check_jobs_not_rerun);
+    ONE_RUN_PER_TIME = "one run per time", "No scheduled time of a cron job gets a second run.", Check::Harness;
+    RUNS_DO_NOT_OVERLAP = "runs do not overlap",
+        "A cron job has one run at a time, unless it allows overlap.", Check::Step(schedules::check_overlap);
+    RUNS_ARE_RECORDED = "runs are recorded",
+        "The service of each run is in its cron job's history.", Check::State(schedules::check_runs_are_recorded);
+    WRITERS_STAY_STOPPED = "writers stay stopped",
+        "No task is assigned while a backup keeps the tasks of its volume stopped.",
+        Check::Step(schedules::check_writers_stay_stopped);
+    RUNS_FINISH = "runs finish",
+        "Once converged, no backup is in progress, and a run of a cron job is running only if it has an active task.",
+        Check::Converged(schedules::check_runs_finish);
     WAITS_ONCE = "waits once",
         "A new service that waits for dependencies has no task, and is never blocked again once it has started.",
         Check::Step(check_dependency_wait);

@@ -1,6 +1,6 @@
 //! Routine deployments for the `operations-and-faults` drill: a config and a secret get new versions, and a stack
 //! is deployed, updated and rolled back. The tasks keep running until all operations finish, so that drains and
-//! restarts also exercise their files.
+//! restarts also exercise their files. A cron job runs throughout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,6 +12,7 @@ use super::cluster::{Task, TestCluster};
 use super::machines::WAIT_TIMEOUT;
 
 const CONFIG: &str = "drill-conf";
+const CRON_JOB: &str = "drill-cron";
 const SECRET: &str = "drill-key";
 const SERVICE: &str = "drill-files";
 const STACK: &str = "drill-shop";
@@ -129,10 +130,42 @@ pub(super) fn verify_payloads(cluster: TestCluster<'_>, managers: &[String], fil
     })
 }
 
+/// Creates a cron job that runs every ten seconds.
+pub(super) fn create_cron_job(cluster: TestCluster<'_>, managers: &[String]) -> Result<()> {
+    let args = ["cron", "create", "--name", CRON_JOB, "--schedule", "*/10 * * * * *", "--overlap", "allow"];
+    let command = ["rswarm/demo", "--fail-at-start", "--exit-code", "0"];
+    create(cluster, managers, "cron", CRON_JOB, &[&args[..], &command].concat())
+}
+
+/// Suspends, updates, runs and resumes the cron job.
+pub(super) fn operate_cron_job(cluster: TestCluster<'_>, managers: &[String]) -> Result<()> {
+    for args in [&["suspend"][..], &["update", "--keep-successful", "1"], &["run", "--detach"], &["resume"]] {
+        retry_command(cluster, managers, &[&["cron"], args, &[CRON_JOB]].concat(), || false)?;
+    }
+    Ok(())
+}
+
+/// Waits until the cron job's latest scheduled run has succeeded, and checks that no time has had two runs.
+pub(super) fn verify_cron_job(cluster: TestCluster<'_>, managers: &[String]) -> Result<()> {
+    cluster.wait_until("the cron job has run once at each time", WAIT_TIMEOUT, || {
+        let history =
+            cluster.run_on_any(managers, &["cron", "inspect", "--format", "{{json .History}}", CRON_JOB])?;
+        let mut runs: Vec<serde_json::Value> =
+            serde_json::from_str(&history).context("the history is not JSON")?;
+        runs.retain(|run| run["Manual"] == false);
+        let times: BTreeSet<_> = runs.iter().map(|run| run["ScheduledAt"].as_str()).collect();
+        let has_succeeded = runs.last().is_some_and(|run| run["State"] == "succeeded");
+        ensure!(has_succeeded && times.len() == runs.len(), "its history is {history}");
+        Ok(())
+    })
+}
+
 /// Removes everything that these operations created.
 pub(super) fn clear(cluster: TestCluster<'_>, managers: &[String]) -> Result<()> {
     // Secrets and configs can be removed when no service uses them.
-    for (kind, name) in [("stack", STACK), ("service", SERVICE), ("config", CONFIG), ("secret", SECRET)] {
+    for (kind, name) in
+        [("cron", CRON_JOB), ("stack", STACK), ("service", SERVICE), ("config", CONFIG), ("secret", SECRET)]
+    {
         if is_listed(cluster, managers, kind, name)? {
             retry_command(cluster, managers, &[kind, "rm", name], || {
                 is_listed(cluster, managers, kind, name).is_ok_and(|exists| !exists)

@@ -38,6 +38,8 @@ enum Operation {
     NewVersions(String),
     /// A stack is deployed, changed and rolled back.
     Stack,
+    /// The cron job is suspended, updated, run and resumed.
+    Cron,
 }
 
 impl std::fmt::Display for Operation {
@@ -52,6 +54,7 @@ impl std::fmt::Display for Operation {
             Self::JoinAndLeave => f.write_str("a machine joins and leaves"),
             Self::NewVersions(_) => f.write_str("a config and a secret get new versions"),
             Self::Stack => f.write_str("a stack is deployed, changed and rolled back"),
+            Self::Cron => f.write_str("a cron job is suspended, updated, run and resumed"),
         }
     }
 }
@@ -73,6 +76,7 @@ fn run_operations(ctx: &mut DrillContext<'_>) -> Result<()> {
     let (cluster, victim) = (ctx.cluster, ctx.victims[0].clone());
     let mut remaining = choose_operations(ctx, &victim)?;
     let mut files = Vec::<File>::new();
+    deployments::create_cron_job(cluster, &ctx.query_managers)?;
     let started_at = ctx.now();
     while let Some(operation) = remaining.pop() {
         let fault = (ctx.random_below(2) == 0).then(|| FAULTS[ctx.random_below(FAULTS.len())]);
@@ -104,6 +108,7 @@ fn run_operations(ctx: &mut DrillContext<'_>) -> Result<()> {
     ctx.measure("operations_done_after", elapsed.as_secs_f64() * 1e3, "ms", None, None);
     let managers = ctx.query_managers.clone();
     deployments::verify_payloads(cluster, &managers, &files).context("after all operations")?;
+    deployments::verify_cron_job(cluster, &managers)?;
     ctx.wait_for_successes(10)?;
 
     let since = ctx.record_fault(&format!("{victim} loses power"));
@@ -131,6 +136,7 @@ fn choose_operations(ctx: &mut DrillContext<'_>, victim: &str) -> Result<Vec<Ope
         Operation::DemoteTemporarily(one_of(others(&managers))?),
         Operation::Maintenance(one_of(drainable)?),
         Operation::Backup,
+        Operation::Cron,
         Operation::JoinAndLeave,
         Operation::Rotate,
     ];
@@ -221,6 +227,7 @@ impl Operation {
                 deployments::update_config_and_secret(cluster, managers, faulty_node)
             }
             Self::Stack => deployments::deploy_and_roll_back(cluster, managers),
+            Self::Cron => deployments::operate_cron_job(cluster, managers),
         }
     }
 

@@ -4,7 +4,9 @@
 
 use super::rng::Rng;
 use super::{Event, InjectedBug, MachineIndex, Options, World};
-use rswarm_control::{State, Timestamp, level, monotonic};
+use rswarm_control::liveness::LeaderClock;
+use rswarm_control::model::Role;
+use rswarm_control::{NodeId, State, Timestamp, WallTime, level, monotonic};
 use std::time::Duration;
 
 const HOUR: i64 = 3_600_000;
@@ -20,6 +22,8 @@ pub(super) struct Clock {
     is_synchronized: bool,
     /// The cluster time that its daemon last reported, in microseconds, and when.
     pub last_reported: Option<(u64, u64)>,
+    /// When a leader last sent its daemon the time that schedules follow, and that time.
+    pub remembered: Option<(u64, WallTime)>,
 }
 
 /// The time that a manager reads.
@@ -73,6 +77,44 @@ impl World {
         ClockReading::Monotonic(Timestamp(time / 1_000))
     }
 
+    /// Records a leader's own clock with its heartbeats, and returns the cluster time.
+    pub(super) fn record_leader_clock(&mut self, m: MachineIndex) -> Option<Timestamp> {
+        let (now, wall, reading) = (self.now, WallTime(self.wall_clock(m)), self.read_clock(m));
+        let machine = &mut self.machines[m];
+        let at = reading.proposal_time(&machine.replica.as_ref()?.state);
+        let remembered = machine.clock.remembered.map(|(then, time)| WallTime(time.0 + now - then));
+        let clock = LeaderClock { node: machine.node?, wall, remembered };
+        machine.leadership.as_mut()?.heartbeats.record_leader_clock(clock, at);
+        Some(at)
+    }
+
+    /// The time that schedules follow, if this leader knows it.
+    pub(super) fn wall_time(&mut self, m: MachineIndex) -> Option<WallTime> {
+        let at = self.record_leader_clock(m)?;
+        let machine = &self.machines[m];
+        machine.leadership.as_ref()?.heartbeats.wall_time(&machine.replica.as_ref()?.state, at)
+    }
+
+    /// If the node is a manager, the leader records its clock and returns the time that schedules follow.
+    pub(super) fn exchange_clocks(
+        &mut self,
+        m: MachineIndex,
+        node: NodeId,
+        wall: WallTime,
+    ) -> Option<WallTime> {
+        let state = &self.machines[m].replica.as_ref()?.state;
+        state.node(node).filter(|node| node.role == Role::Manager)?;
+        // A pass draws random numbers, which would change the saved seeds that have no schedules.
+        let has_schedules = state.cron_jobs().next().is_some() || state.backup_policies().next().is_some();
+        let at = self.record_leader_clock(m)?;
+        if self.machines[m].leadership.as_mut()?.heartbeats.record_manager_clock(node, wall, at)
+            && has_schedules
+        {
+            self.schedule_reconcile(m);
+        }
+        self.wall_time(m)
+    }
+
     /// The offset that a machine's clock adds to the time it reports.
     pub(super) fn offset(&self, m: MachineIndex) -> i64 {
         if self.is_monotonic() { 0 } else { self.machines[m].clock_offset }
@@ -91,6 +133,10 @@ impl World {
         let any = rng.below(self.machines.len() as u64) as usize;
         let m = leader.filter(|_| rng.percent(50)).unwrap_or(any);
         self.schedule(pause, Event::Clock);
+        self.step_clock(m, offset);
+    }
+
+    pub(super) fn step_clock(&mut self, m: MachineIndex, offset: i64) {
         self.note(|| format!("the clock of m{m} is set, and is {} h ahead", offset / HOUR));
         let machine = &mut self.machines[m];
         // The kernel no longer trusts a clock that was set by hand.
@@ -100,8 +146,7 @@ impl World {
     /// Starts a machine's clock, which may be wrong until NTP corrects it.
     pub(super) fn start_clock(&mut self, m: MachineIndex) {
         let (up_since, power) = (self.now, self.machines[m].outages);
-        self.machines[m].clock =
-            Clock { up_since, is_synchronized: self.faults_stopped, last_reported: None };
+        self.machines[m].clock = Clock { up_since, is_synchronized: self.faults_stopped, ..Clock::default() };
         let Some(rng) = self.clocks.as_mut().filter(|_| !self.faults_stopped) else { return };
         let (offset, ntp_delay) = (random_offset(rng), rng.between(3_000, 60_000));
         self.note(|| format!("m{m} starts with a clock that is {} h ahead", offset / HOUR));

@@ -38,7 +38,7 @@ pub(super) struct Leadership {
     /// The number of entries that must be applied before the leader decides anything.
     ready_at_entry: usize,
     pub is_ready: bool,
-    heartbeats: Heartbeats,
+    pub heartbeats: Heartbeats,
     control_loop: ControlLoop,
     pub tickets: BTreeMap<u64, Ticket>,
     pub sessions: BTreeMap<NodeId, NodeSession>,
@@ -65,6 +65,7 @@ pub(super) struct Leadership {
 pub(super) enum Ticket {
     Reconcile,
     ProposeReports,
+    VolumeReport,
     Open { stream: u64, node: NodeId, tries: u32, epoch: u64 },
     User { request: u64, response: RequestResult },
     CertificateReport { node: NodeId },
@@ -145,6 +146,7 @@ impl World {
                 Ticket::Open { stream, .. } => self.close_stream(stream),
                 Ticket::Reconcile
                 | Ticket::ProposeReports
+                | Ticket::VolumeReport
                 | Ticket::CertificateReport { .. }
                 | Ticket::Order { .. } => {}
             }
@@ -175,6 +177,7 @@ impl World {
 
     pub(super) fn reconcile(&mut self, m: MachineIndex, term: u64, pass: u64) {
         let (now, clock, offset) = (self.now, self.read_clock(m), self.offset(m));
+        self.record_leader_clock(m);
         let has_recent_quorum = self.has_recent_quorum(m, term);
         let machine = &mut self.machines[m];
         let (Some(leadership), Some(replica)) = (machine.leadership.as_mut(), machine.replica.as_ref())
@@ -320,7 +323,7 @@ impl World {
         let Some(leadership) = self.machines[m].leadership.as_mut() else { return };
         let term = leadership.term;
         match leadership.tickets.remove(&ticket) {
-            None => {}
+            None | Some(Ticket::VolumeReport) => {}
             Some(Ticket::Reconcile) => {
                 leadership.reconciling = false;
                 self.schedule_reconcile(m);
@@ -441,10 +444,11 @@ impl World {
         let Some(leadership) = self.leadership(m, term) else { return };
         match message {
             NodeMessage::Hello => self.open_session(m, stream, node, 0),
-            NodeMessage::Heartbeat(sent_at) => {
+            NodeMessage::Heartbeat(sent_at, wall) => {
                 self.record_heartbeat(m, node);
                 let confirmed = self.is_confirmed_leader(m, term).then_some(sent_at);
-                self.send_to_node(stream, ManagerMessage::Reply(confirmed));
+                let wall = self.exchange_clocks(m, node, wall);
+                self.send_to_node(stream, ManagerMessage::Reply(confirmed, wall));
             }
             NodeMessage::Reports(reports) => {
                 for report in reports {

@@ -293,6 +293,7 @@ impl World {
                 let message = proposal.changes.iter().map(summarize).collect::<Vec<_>>().join(", ");
                 self.note(|| format!("#{index} {message}"));
                 self.check_entry(&before, &proposal, planned_at, applied);
+                self.record_cron_starts(&proposal);
             }
             Err(stale) => self.note(|| format!("#{index} {stale}")),
         }
@@ -545,6 +546,13 @@ fn summarize(change: &Change) -> String {
         Change::Report(report) => format!("{} is {}", report.task, report.observed),
         Change::EndTask { task, observed, .. } => format!("{task} ends {observed}"),
         Change::RemoveTask { task } => format!("{task} removed"),
+        Change::PutCronJob { spec, job, .. } => format!("cron job {} {:?} {spec:?}", job.name, job.mode),
+        Change::AdvanceCronJob { name, next, .. } => format!("{name} is due at {next:?}"),
+        Change::RecordCronRun { name, run, .. } => format!("run {} of {name} {}", run.name, run.state),
+        Change::StartCronRun { run, .. } => format!("run {} starts", run.name),
+        Change::SetBackupPolicy { volume, policy: Some(policy), .. } => {
+            format!("backup of {volume} {:?}, next {:?}", policy.run, policy.next)
+        }
         short => format!("{short:?}"),
     }
 }

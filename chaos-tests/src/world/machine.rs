@@ -13,7 +13,7 @@ use rswarm_control::level;
 use rswarm_control::liveness::LEASE_GRACE;
 use rswarm_control::model::{Description, GenericResource, GenericResources, Resources};
 use rswarm_control::worker::{Action, Observation, SequencedAction, Worker};
-use rswarm_control::{NodeId, PayloadId, Report, TaskId, Timestamp};
+use rswarm_control::{NodeId, PayloadId, Report, TaskId, Timestamp, WallTime};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -222,8 +222,8 @@ pub(super) struct Stream {
 #[derive(Clone, Debug)]
 pub(super) enum NodeMessage {
     Hello,
-    /// When it was sent, by the node's clock.
-    Heartbeat(u64),
+    /// When it was sent, by the node's uptime and by its wall clock.
+    Heartbeat(u64, WallTime),
     Reports(Vec<Report>),
     /// The digests of the roots it trusts, and of the one that has signed its certificate.
     CertificateReport {
@@ -241,8 +241,8 @@ pub(super) enum ManagerMessage {
     Table(Box<EndpointTable>),
     Full(Box<Assignment>),
     Delta(Box<AssignmentDelta>),
-    /// The heartbeat's time, if the leader is certain to lead.
-    Reply(Option<u64>),
+    /// The heartbeat's time, if the leader is certain to lead, and for managers the time that schedules follow.
+    Reply(Option<u64>, Option<WallTime>),
 }
 
 impl Machine {
@@ -334,7 +334,7 @@ impl World {
         machine.boot += 1;
         machine.frozen_dialer = None;
         machine.description.shutting_down = false;
-        machine.clock.last_reported = None;
+        (machine.clock.last_reported, machine.clock.remembered) = (None, None);
         let Some(node) = machine.node else { return };
         let found =
             machine.containers.iter().map(|(task, container)| (*task, container.observation())).collect();
@@ -457,7 +457,7 @@ impl World {
             Link::Open { heard, .. } if self.now - heard > LEADER_TIMEOUT => self.close_session(m, true),
             Link::Open { stream, .. } => {
                 let sent_at = self.uptime(m);
-                self.send_to_manager(stream, NodeMessage::Heartbeat(sent_at));
+                self.send_to_manager(stream, NodeMessage::Heartbeat(sent_at, WallTime(self.wall_clock(m))));
             }
         }
         if self.options.injected_bug != Some(InjectedBug::IgnoresLease) {
@@ -633,8 +633,14 @@ impl World {
                 assignment.apply_delta(*delta);
                 self.assign(m, assignment);
             }
-            ManagerMessage::Reply(None) => {}
-            ManagerMessage::Reply(Some(sent_at)) => self.renew_leases(m, sent_at),
+            ManagerMessage::Reply(confirmed, wall) => {
+                if let Some(wall) = wall {
+                    self.machines[m].clock.remembered = Some((now, wall));
+                }
+                if let Some(sent_at) = confirmed {
+                    self.renew_leases(m, sent_at);
+                }
+            }
         }
     }
 

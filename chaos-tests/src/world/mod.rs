@@ -19,6 +19,7 @@ mod orders;
 mod placement;
 mod replay;
 pub(crate) mod rng;
+mod schedules;
 mod sets;
 mod shrink;
 mod shutdown;
@@ -283,6 +284,10 @@ enum Event {
     Certificates,
     /// A leader continues the order for a host's certificate.
     Order { m: MachineIndex, term: u64, host: String },
+    /// The user changes a cron job or a backup policy.
+    Schedules,
+    /// A backup makes progress.
+    Backup,
     /// A clock is stepped.
     Clock,
     /// NTP corrects the clock of a machine that has booted.
@@ -315,6 +320,7 @@ pub(crate) struct World {
     certificates: u64,
     operator: operations::Operator,
     http: Option<http::Http>,
+    schedules: schedules::Schedules,
     /// The random generator for clock errors of hours.
     clocks: Option<Rng>,
     /// For how long all machines were off, in milliseconds.
@@ -376,6 +382,7 @@ impl World {
             self.schedule(20, Event::Http);
             self.schedule(20, Event::Certificates);
         }
+        self.start_schedules();
         self.clocks = clocks::fault_rng(self.seed, &self.options);
         if self.clocks.is_some() {
             self.schedule(1_000, Event::Clock);
@@ -519,6 +526,8 @@ impl World {
             Event::Http => self.record_action(Self::change_http),
             Event::Certificates => self.check_certificates(),
             Event::Order { m, term, host } => self.order(m, term, host),
+            Event::Schedules => self.record_action(Self::change_schedules),
+            Event::Backup => self.poll_backup(),
             Event::Clock => self.record_action(Self::set_clock),
             Event::TimeServer { m, power } => self.correct_clock(m, power),
         }

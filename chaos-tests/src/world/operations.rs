@@ -286,9 +286,7 @@ impl World {
             }
         }
         self.note(|| format!("all machines are off for {} days", away / DAY));
-        let queue = std::mem::take(&mut self.queue);
-        self.queue = queue.into_iter().map(|((at, number), event)| ((at + away, number), event)).collect();
-        (self.now, self.powered_off_ms) = (self.now + away, self.powered_off_ms + away);
+        self.skip_time(away);
         for m in 0..self.machines.len() {
             let machine = &self.machines[m];
             if !machine.leaving || !machine.containers.is_empty() {
@@ -296,6 +294,13 @@ impl World {
                 self.schedule(wait, Event::Boot { m, power: true });
             }
         }
+    }
+
+    /// Lets time pass in which no machine runs.
+    pub(super) fn skip_time(&mut self, away: u64) {
+        let queue = std::mem::take(&mut self.queue);
+        self.queue = queue.into_iter().map(|((at, number), event)| ((at + away, number), event)).collect();
+        (self.now, self.powered_off_ms) = (self.now + away, self.powered_off_ms + away);
     }
 
     /// Ensures that there are three managers.
@@ -321,6 +326,7 @@ impl World {
         }
         self.reference_orphaned_payloads();
         self.ensure_acme_setup();
+        self.suspend_schedules();
         self.rejoin_stranded_nodes();
         for m in 0..self.machines.len() {
             let machine = &self.machines[m];

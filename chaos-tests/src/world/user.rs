@@ -2,6 +2,7 @@
 
 use super::leader::Ticket;
 use super::machine::{Image, Machine, Power};
+use super::schedules::DATABASE;
 use super::{Event, InjectedBug, MachineIndex, World};
 use crate::invariants;
 use rswarm_control::admission::{
@@ -136,7 +137,7 @@ impl World {
     pub(super) fn send_request(&mut self, number: u64) {
         let Some(pending) = self.requests.get_mut(&number) else { return };
         pending.tries += 1;
-        let (request, tries) = (pending.request.clone(), pending.tries);
+        let (mut request, tries) = (pending.request.clone(), pending.tries);
         if tries > ATTEMPTS_MAX {
             self.requests.remove(&number);
             return;
@@ -148,6 +149,12 @@ impl World {
         let Some(m) = self.rng.pick(&leaders) else {
             return self.schedule(500, Event::SendRequest { request: number });
         };
+        if let Request::ChangeCronJob { now, .. } | Request::ChangeBackup { now, .. } = &mut request {
+            match self.wall_time(m) {
+                Some(time) => *now = time,
+                None => return self.schedule(100, Event::SendRequest { request: number }),
+            }
+        }
         let clock = self.read_clock(m);
         let Some(replica) = self.machines[m].replica.as_ref() else { return };
         let at = clock.proposal_time(&replica.state);
@@ -234,7 +241,8 @@ impl World {
             return;
         }
         let state = self.log.committed_state.clone();
-        let services: Vec<_> = state.services().cloned().collect();
+        // Volume moves are not simulated, so the service with a volume keeps its spec.
+        let services: Vec<_> = state.services().filter(|it| it.spec.name != DATABASE).cloned().collect();
         let chosen = services.get(self.rng.below(services.len() as u64) as usize).cloned();
         let name = chosen.as_ref().map(|service| service.spec.name.clone());
         let roll = self.rng.below(100);
