@@ -6,6 +6,9 @@
 use crate::ids::{NodeId, PayloadId};
 use crate::model::{CopyLocation, VolumeCopy, VolumeOrigin};
 
+/// The start of the names of the objects that `volume backup verify` creates.
+pub const VERIFICATION_PREFIX: &str = "rswarm-verify-";
+
 /// The fields of a volume that one node needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AssignedVolume {
@@ -115,7 +118,8 @@ pub fn next_step(assigned: Option<&AssignedVolume>, copies: &[VolumeCopy]) -> Op
         }
         (CopyLocation::Stale, Some(volume)) => volume.discarded_generations.contains(&copy.generation),
         (CopyLocation::Active, Some(volume)) => {
-            volume.role == VolumeRole::Away && volume.discarded_generations.contains(&copy.generation)
+            (volume.role == VolumeRole::Away || scratch_owner(&volume.name).is_some())
+                && volume.discarded_generations.contains(&copy.generation)
         }
         (_, None) => false,
     };
@@ -134,8 +138,8 @@ pub fn mount_access(
     let active = active_copy(copies);
     let recovery = || {
         format!(
-            "`rswarm volume ls --cluster` shows its copies, `rswarm volume adopt {name} --node NODE` chooses one, and \
-             `rswarm volume reset {name}` starts empty"
+            "`rswarm volume ls --cluster` shows its copies, `rswarm volume adopt {name} --node NODE` chooses one, \
+             `rswarm volume restore {name} latest` uses a backup, and `rswarm volume reset {name}` starts empty"
         )
     };
     let denied = |why: &str| MountAccess::Denied(format!("volume {name} {why}; {}", recovery()));
@@ -176,6 +180,18 @@ pub fn mount_access(
 /// The copy that containers mount.
 pub fn active_copy(copies: &[VolumeCopy]) -> Option<&VolumeCopy> {
     copies.iter().find(|copy| copy.location == CopyLocation::Active)
+}
+
+/// Whether this is the name of the service or the network of a backup verification.
+pub fn is_verification(name: &str) -> bool {
+    let is_id = |id: &str| id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    name.strip_prefix(VERIFICATION_PREFIX).is_some_and(is_id)
+}
+
+/// The backup verification that a scratch volume belongs to, and is deleted with.
+pub fn scratch_owner(volume: &str) -> Option<&str> {
+    let (owner, number) = volume.rsplit_once('-')?;
+    (is_verification(owner) && number.parse::<usize>().is_ok()).then_some(owner)
 }
 
 /// Whether a user has removed the current copy, and the managers do not know yet.

@@ -1,27 +1,121 @@
-//! `rswarm volume restore data monday`
+//! `rswarm volume restore data latest`
 
-use crate::{Context, IntoMessage, pb};
+use crate::backup_source::{SourceOptions, short_id};
+use crate::output::units::{format_time_ago, now_ms, size};
+use crate::{Client, Context, IntoMessage, failure_from_status, pb};
 use anyhow::{Context as _, Result};
+use pb::restore_volume_event::What;
+use rswarm_control::WallTime;
+use rswarm_control::backups::restore::LATEST;
+use rswarm_control::schedule::format_utc;
 use std::io::Write as _;
+use tonic::Status;
 
-/// Restore an unused volume on this node from a snapshot
+/// Restore a volume from a backup, or from a snapshot on this node
+///
+/// A backup becomes the volume's current copy, and its tasks restart. A snapshot of `volume snapshot` is used if one
+/// has that name and no option is given; the volume must then be unused.
 #[derive(Debug, clap::Args)]
 pub struct Restore {
     /// Name of the volume
-    #[arg(value_name = "VOLUME")]
-    volume: String,
-    /// Name of the snapshot
-    #[arg(value_name = "SNAPSHOT")]
-    snapshot: String,
+    #[arg(value_name = "VOLUME", required_unless_present = "all")]
+    volume: Option<String>,
+    /// ID of a backup, `latest`, or the name of a snapshot on this node
+    #[arg(value_name = "SNAPSHOT", required_unless_present = "all", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    snapshot: Option<String>,
+    /// Restore the latest backup of every volume that has no usable current copy
+    #[arg(long, conflicts_with_all = ["volume", "snapshot", "target", "replace"])]
+    all: bool,
+    #[command(flatten)]
+    source: SourceOptions,
+    /// Use only the backups of this cluster
+    #[arg(long, value_name = "ID")]
+    cluster: Option<String>,
+    /// Restore onto this node [default: the volume's node, or one that can run its services]
+    #[arg(long, value_name = "NODE")]
+    to: Option<String>,
+    /// Restore into this volume instead
+    #[arg(long = "as", value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    target: Option<String>,
+    /// If the volume has data, restart its tasks with the backup and keep the current copy as stale
+    #[arg(long)]
+    replace: bool,
 }
 
 impl Restore {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let Self { volume, snapshot } = self;
-        let request = pb::SnapshotVolumeRequest { name: volume.clone(), snapshot: snapshot.clone() };
-        let done = cx.client().await?.local.restore_volume(request).await.into_message();
-        done.with_context(|| format!("cannot restore `{volume}`"))?;
-        writeln!(cx.out, "{snapshot}")?;
-        Ok(())
+        let has_options = self.all
+            || self.replace
+            || self.source.is_given()
+            || [&self.cluster, &self.to, &self.target].iter().any(|option| option.is_some());
+        let (volume, snapshot) = (self.volume.unwrap_or_default(), self.snapshot.unwrap_or_default());
+        let what =
+            if self.all { "cannot restore the volumes".into() } else { format!("cannot restore `{volume}`") };
+        let mut client = cx.client().await?;
+        if !has_options && is_local(&mut client, &volume, &snapshot).await? {
+            let request = pb::SnapshotVolumeRequest { name: volume, snapshot: snapshot.clone() };
+            client.local.restore_volume(request).await.into_message().context(what)?;
+            return Ok(writeln!(cx.out, "{snapshot}")?);
+        }
+        let request = pb::RestoreVolumeBackupRequest {
+            volume,
+            snapshot,
+            source: Some(self.source.to_source()?),
+            node: client.resolve_node_name(&self.to.unwrap_or_default()).await?,
+            target_volume: self.target.unwrap_or_default(),
+            replace: self.replace,
+            all: self.all,
+            cluster: self.cluster.unwrap_or_default(),
+        };
+        let mut events =
+            client.backups.restore_volume_backup(request).await.into_message().context(what.clone())?;
+        let (mut progress, mut last_error) = (cx.new_progress(), None);
+        let failure =
+            |status: Status, what: String| anyhow::Error::from(failure_from_status(&status)).context(what);
+        while let Some(event) = events.message().await.transpose() {
+            if !matches!(event, Ok(pb::RestoreVolumeEvent { what: Some(What::Progress(_)), .. })) {
+                progress.clear(&mut cx.err)?;
+            }
+            let pb::RestoreVolumeEvent { volume, what: event } = match event {
+                Ok(event) => event,
+                Err(status) => {
+                    cx.record_error(&mut last_error, failure(status, what))?;
+                    break;
+                }
+            };
+            match event {
+                Some(What::Progress(step)) => progress.show_backup(&mut cx.err, &volume, &step)?,
+                Some(What::Warning(warning)) => cx.print_warnings(&[warning])?,
+                Some(What::Error(error)) => {
+                    let error =
+                        failure(Status::failed_precondition(error), format!("cannot restore `{volume}`"));
+                    cx.record_error(&mut last_error, error)?;
+                }
+                Some(What::Done(done)) => {
+                    let snapshot = describe_snapshot(&done.snapshot.unwrap_or_default());
+                    writeln!(cx.out, "Restored {volume} on {} from {snapshot}", done.hostname)?;
+                    cx.out.flush()?;
+                    cx.print_warnings(&done.warnings)?;
+                }
+                None => {}
+            }
+        }
+        last_error.map_or(Ok(()), Err)
     }
+}
+
+/// Names a snapshot with its destination, size and age.
+pub(super) fn describe_snapshot(snapshot: &pb::BackupSnapshot) -> String {
+    let pb::BackupSnapshot { id, destination, total_bytes, time_ms, .. } = snapshot;
+    let (time, age) = (format_utc(WallTime(*time_ms)), format_time_ago(*time_ms, now_ms()).to_lowercase());
+    format!("snapshot {} in {destination} ({}, taken {time}, {age})", short_id(id), size(*total_bytes))
+}
+
+/// Whether the name is that of a snapshot on this node, or cannot be that of a backup.
+async fn is_local(client: &mut Client, volume: &str, snapshot: &str) -> Result<bool> {
+    if snapshot != LATEST && !snapshot.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Ok(true);
+    }
+    let listed = client.local.list_volumes(pb::ListVolumesRequest::default()).await.into_message()?;
+    Ok(listed.volumes.iter().any(|it| it.name == volume && it.snapshots.iter().any(|name| name == snapshot)))
 }

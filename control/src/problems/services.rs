@@ -8,6 +8,7 @@ use crate::orchestrator::open_slots;
 use crate::rollout;
 use crate::state::State;
 use crate::time::Timestamp;
+use crate::volume_copies::is_verification;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -16,7 +17,9 @@ const TASK_CREATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn all_service_problems(state: &State, now: Timestamp) -> Vec<Problem> {
     let inspector = SlotInspector::new(state, now);
-    state.services().flat_map(|service| service_problems(&inspector, service)).collect()
+    // A failed verification is a problem of its backup policy.
+    let services = state.services().filter(|service| !is_verification(&service.spec.name));
+    services.flat_map(|service| service_problems(&inspector, service)).collect()
 }
 
 /// The problems of a service, one for each kind of problem among its slots.

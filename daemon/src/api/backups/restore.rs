@@ -1,0 +1,214 @@
+//! Restores volumes from backups. The volumes of a placement group switch to their snapshots in one log entry, so
+//! that no task starts with only some of them.
+
+pub(super) mod download;
+
+use super::snapshots::{Source, to_message};
+use crate::api::control::{Control, rejected};
+use crate::clock;
+use crate::rpc::{Sink, Stream, stream_from_channel};
+use download::{download, is_lost, wait_until};
+use pb::restore_volume_event::{Done, What};
+use rswarm_control::admission::{self, Request};
+use rswarm_control::backups::restore::{self as plan, LATEST};
+use rswarm_control::model::{Node, VolumeOrigin};
+use rswarm_control::state::State;
+use rswarm_proto::v1 as pb;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+/// How long to wait for the tasks on the previous copy to stop.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(120);
+/// How often the switch is proposed while other changes to the volumes interfere.
+const ATTEMPTS_MAX: usize = 10;
+
+pub(super) async fn restore(
+    control: &Control,
+    mut request: pb::RestoreVolumeBackupRequest,
+) -> Result<Stream<pb::RestoreVolumeEvent>, Status> {
+    if request.snapshot.is_empty() {
+        request.snapshot = LATEST.into();
+    }
+    let names_one =
+        !request.volume.is_empty() || !request.target_volume.is_empty() || request.snapshot != LATEST;
+    if !request.all {
+        plan::check_name(&request.volume).map_err(rejected)?;
+    } else if names_one || request.replace {
+        return Err(Status::invalid_argument(
+            "all: conflicts with volume, snapshot, target_volume and replace",
+        ));
+    }
+    let source = Source::open(control, request.source.take()).await?;
+    let (sink, events) = mpsc::channel(16);
+    let job = RestoreJob { control: control.clone(), source, request, sink };
+    crate::background::spawn(async move {
+        tokio::select! {
+            () = job.sink.closed() => {}
+            result = job.run() => if let Err(status) = result {
+                let _ = job.sink.send(Err(status)).await;
+            },
+        }
+    });
+    Ok(stream_from_channel(events))
+}
+
+struct RestoreJob {
+    control: Control,
+    source: Source,
+    request: pb::RestoreVolumeBackupRequest,
+    sink: Sink<pb::RestoreVolumeEvent>,
+}
+
+/// A snapshot that is on its node, with the request that makes it the current copy of `target`.
+struct Downloaded {
+    target: String,
+    snapshot: pb::BackupSnapshot,
+    adoption: Request,
+}
+
+impl RestoreJob {
+    async fn run(&self) -> Result<(), Status> {
+        let pb::RestoreVolumeBackupRequest { volume, target_volume, all, .. } = &self.request;
+        if !all {
+            let target = if target_volume.is_empty() { volume } else { target_volume };
+            return self.restore_group(std::slice::from_ref(target)).await;
+        }
+        let names = self.source.volumes().await?;
+        let (groups, usable) = plan::group_missing(&self.source.state, names.clone());
+        for name in usable {
+            self.send(&name, What::Warning(format!("skipped volume {name}, which has a current copy"))).await;
+        }
+        for group in groups {
+            self.restore_group(&group).await?;
+        }
+        for (volume, waiting) in plan::lost_volumes(&self.source.state) {
+            let (name, what) = (&volume.name, volume.describe());
+            let event = match waiting.is_empty() {
+                _ if names.contains(name) => continue,
+                true => What::Warning(format!("{what} is lost, and no backup of it was found")),
+                false => What::Error(format!(
+                    "no backup was found, and {waiting} cannot start without it\nhelp: `rswarm volume reset {name}` \
+                     starts empty"
+                )),
+            };
+            self.send(name, event).await;
+        }
+        match names.is_empty() {
+            true => {
+                Err(Status::not_found("no volume backups were found\nhelp: --from names their destination"))
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// Reports a result for each volume.
+    async fn restore_group(&self, targets: &[String]) -> Result<(), Status> {
+        let state = self.control.read_linearizable().await?;
+        let (node, mut warnings) = match plan::choose_node(&state, targets, &self.request.node) {
+            Ok(chosen) => chosen,
+            Err(rejection) => {
+                for target in targets {
+                    self.send(target, What::Error(rejection.to_string())).await;
+                }
+                return Ok(());
+            }
+        };
+        let mut copies = Vec::new();
+        for target in targets {
+            match self.fetch(&state, &node, target).await {
+                Ok(copy) => copies.push(copy),
+                Err(status) => self.send(target, What::Error(status.message().to_owned())).await,
+            }
+        }
+        let adopted = if copies.is_empty() { Ok(()) } else { self.adopt(&copies).await };
+        for Downloaded { target, snapshot, .. } in copies {
+            let hostname = node.hostname.clone();
+            let event = match &adopted {
+                Ok(()) => match self.await_switch(&node, &target).await {
+                    Ok(()) => What::Done(Done {
+                        snapshot: Some(snapshot),
+                        hostname,
+                        warnings: std::mem::take(&mut warnings),
+                    }),
+                    Err(status) => What::Error(status.message().to_owned()),
+                },
+                Err(status) => What::Error(format!(
+                    "snapshot {:.8} is on {hostname} as a stale copy, which `rswarm volume adopt` can make current: {}",
+                    snapshot.id,
+                    status.message()
+                )),
+            };
+            self.send(&target, event).await;
+        }
+        Ok(())
+    }
+
+    async fn fetch(&self, state: &State, node: &Node, target: &str) -> Result<Downloaded, Status> {
+        let request = &self.request;
+        let volume = if request.all { target } else { &request.volume };
+        let mut catalog = self.source.catalog(volume).await?;
+        catalog.snapshots.retain(|(_, it)| it.cluster.starts_with(&request.cluster));
+        let snapshot =
+            to_message(volume, catalog.choose(state, volume, &request.snapshot).map_err(rejected)?);
+        plan::check_target(state, target, request.replace).map_err(rejected)?;
+        if request.snapshot == LATEST {
+            for error in catalog.errors {
+                self.send(target, What::Warning(format!("a newer backup of {volume} may exist: {error}")))
+                    .await;
+            }
+        }
+        let report = |progress| self.report(target, progress);
+        let adoption = download(&self.control, &self.source, &snapshot, (node, target), report).await?;
+        Ok(Downloaded { target: target.to_owned(), snapshot, adoption })
+    }
+
+    async fn adopt(&self, copies: &[Downloaded]) -> Result<(), Status> {
+        let cluster = self.control.cluster()?;
+        for _ in 0..ATTEMPTS_MAX {
+            let state = cluster.read_linearizable().await?;
+            let (now, mut changes) = (clock::cluster_time_after(state.cluster_time()), Vec::new());
+            for copy in copies {
+                // The previous home node may have returned during the download.
+                plan::check_target(&state, &copy.target, self.request.replace).map_err(rejected)?;
+                changes.extend(admission::admit(&state, &copy.adoption, now).map_err(rejected)?.0);
+            }
+            if cluster.commit(changes, now).await?.is_some() {
+                return Ok(());
+            }
+        }
+        Err(Status::aborted("the volume keeps changing"))
+    }
+
+    /// Waits until the node uses the new copy, and no task uses the previous one.
+    async fn await_switch(&self, node: &Node, target: &str) -> Result<(), Status> {
+        let cluster = self.control.cluster()?;
+        if plan::has_displaced_tasks(&cluster.state(), target) {
+            let step = "stopping the tasks on its former copy".to_owned();
+            self.report(target, pb::BackupProgress { step, ..Default::default() });
+        }
+        let is_done = |state: &State| {
+            state.volume(target).is_some_and(|volume| volume.origin == VolumeOrigin::Stored)
+                && !plan::has_displaced_tasks(state, target)
+        };
+        wait_until(&cluster, SWITCH_TIMEOUT, |state| is_done(state) || is_lost(state, node)).await;
+        is_done(&cluster.state()).then_some(()).ok_or_else(|| {
+            Status::aborted(format!(
+                "the snapshot has become the current copy, but {} has not confirmed that, or tasks still run on the \
+                 former copy; see `rswarm status`",
+                node.hostname
+            ))
+        })
+    }
+
+    async fn send(&self, volume: &str, what: What) {
+        let _ =
+            self.sink.send(Ok(pb::RestoreVolumeEvent { volume: volume.to_owned(), what: Some(what) })).await;
+    }
+
+    /// A slow client only misses an update.
+    fn report(&self, volume: &str, progress: pb::BackupProgress) {
+        let what = Some(What::Progress(progress));
+        let _ = self.sink.try_send(Ok(pb::RestoreVolumeEvent { volume: volume.to_owned(), what }));
+    }
+}

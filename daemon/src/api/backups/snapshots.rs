@@ -1,0 +1,138 @@
+//! Reads the lists of snapshots from backup destinations.
+
+use crate::api::control::{Control, rejected};
+use crate::backups::{Access, Repository, resolve};
+use futures_util::future::join_all;
+use rswarm_control::admission::has_level;
+use rswarm_control::backups::SnapshotInfo;
+use rswarm_control::backups::restore::{Catalog, check_name};
+use rswarm_control::level;
+use rswarm_control::state::State;
+use rswarm_proto::v1 as pb;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tonic::Status;
+
+/// How many volumes are listed at the same time.
+const CONCURRENCY_MAX: usize = 4;
+
+pub(super) async fn list(
+    control: &Control,
+    request: pb::ListBackupSnapshotsRequest,
+) -> Result<pb::BackupSnapshots, Status> {
+    let source = Source::open(control, request.source).await?;
+    let volumes = match request.all_volumes {
+        true => source.volumes().await?.into_iter().collect(),
+        false => vec![request.volume],
+    };
+    let mut listed = pb::BackupSnapshots::default();
+    for batch in volumes.chunks(CONCURRENCY_MAX) {
+        let catalogs = join_all(batch.iter().map(|volume| source.catalog(volume))).await;
+        for (volume, catalog) in batch.iter().zip(catalogs) {
+            let Catalog { snapshots, errors } = catalog?;
+            listed.snapshots.extend(snapshots.iter().map(|snapshot| to_message(volume, snapshot)));
+            let subject = if request.all_volumes { format!("volume {volume}: ") } else { String::new() };
+            listed.errors.extend(errors.into_iter().map(|error| format!("{subject}{error}")));
+        }
+    }
+    listed.snapshots.sort_by_key(|snapshot| snapshot.time_ms);
+    Ok(listed)
+}
+
+/// Where a request reads snapshots from: what it names, completed by the backup policies.
+pub(super) struct Source {
+    /// The state when the request arrived.
+    pub(super) state: Arc<State>,
+    given: pb::BackupSource,
+    access: Access,
+}
+
+impl Source {
+    pub(super) async fn open(control: &Control, given: Option<pb::BackupSource>) -> Result<Self, Status> {
+        let state = control.read_linearizable().await?;
+        has_level(&state, level::VOLUME_OBJECTS).map_err(rejected)?;
+        let access = control.backup_access()?;
+        Ok(Self { state, given: given.unwrap_or_default(), access })
+    }
+
+    /// The volumes in the named destination, or else those with a policy.
+    pub(super) async fn volumes(&self) -> Result<BTreeSet<String>, Status> {
+        let name = &self.given.destination;
+        let volumes = if name.is_empty() {
+            self.state.backup_policies().map(|policy| policy.volume.clone()).collect()
+        } else {
+            let volumes = Repository::new(&self.access, &self.destination("", name)?, "").volumes().await;
+            volumes.map_err(|error| Status::failed_precondition(format!("cannot read {name}: {error:#}")))?
+        };
+        Ok(volumes.into_iter().filter(|volume| check_name(volume).is_ok()).collect())
+    }
+
+    /// The snapshots of a volume, or of the cluster if the name is empty.
+    pub(super) async fn catalog(&self, volume: &str) -> Result<Catalog, Status> {
+        if !volume.is_empty() {
+            check_name(volume).map_err(rejected)?;
+        }
+        let names = match (self.given.destination.as_str(), self.state.backup_policy(volume)) {
+            ("", Some(policy)) => policy.spec.destinations.clone(),
+            ("", None) => {
+                let subject =
+                    if volume.is_empty() { "the cluster".into() } else { format!("volume {volume}") };
+                return Err(Status::not_found(format!(
+                    "{subject} has no backup policy\nhelp: name the destination with --from"
+                )));
+            }
+            (name, _) => vec![name.to_owned()],
+        };
+        let lists = join_all(names.iter().map(|name| self.read(volume, name))).await;
+        let mut catalog = Catalog::default();
+        for (name, list) in names.iter().zip(lists) {
+            match list {
+                Ok(snapshots) => catalog.snapshots.extend(snapshots.into_iter().map(|it| (name.clone(), it))),
+                Err(error) => catalog.errors.push(error),
+            }
+        }
+        Ok(catalog)
+    }
+
+    /// A destination with its credentials. By default, they are those of a policy that writes to it.
+    pub(super) fn destination(&self, volume: &str, name: &str) -> Result<pb::BackupDestination, Status> {
+        let own = self.state.backup_policy(volume);
+        let mut policies = own.into_iter().chain(self.state.backup_policies());
+        let policy = policies.find(|policy| policy.spec.destinations.iter().any(|it| it == name)).or(own);
+        let secret = match (self.given.credentials.as_str(), policy) {
+            ("", Some(policy)) => policy.spec.credentials.as_str(),
+            (secret, _) => secret,
+        };
+        let credentials = match &self.given.credentials_file {
+            file if file.is_empty() && !secret.is_empty() => resolve::credentials(&self.state, secret)?,
+            file => file.clone(),
+        };
+        resolve::destination(&self.state, name, &credentials)
+    }
+
+    async fn read(&self, volume: &str, name: &str) -> Result<Vec<SnapshotInfo>, String> {
+        // An invalid destination is not repeated, because it may contain a password.
+        let destination = self.destination(volume, name).map_err(|status| status.message().to_owned())?;
+        let snapshots = Repository::new(&self.access, &destination, volume).snapshots().await;
+        snapshots.map_err(|error| format!("cannot read {name}: {error:#}"))
+    }
+}
+
+pub(super) fn to_message(
+    volume: &str,
+    (destination, snapshot): &(String, SnapshotInfo),
+) -> pb::BackupSnapshot {
+    let SnapshotInfo { id, time, cluster, generation, hostname, total_bytes, added_bytes } = snapshot.clone();
+    let (volume, destination) = (volume.to_owned(), destination.clone());
+    pb::BackupSnapshot {
+        id,
+        volume,
+        destination,
+        time_ms: time.0,
+        total_bytes,
+        added_bytes,
+        hostname,
+        cluster,
+        generation,
+    }
+}

@@ -1,0 +1,113 @@
+//! Restores and verifications of volume backups, on real daemons with node destinations.
+
+use std::fs;
+use std::path::Path;
+
+use crate::sandbox::{CommandOutput, Node, Sandbox, cluster};
+
+fn run(node: &Node<'_>, line: &str) -> CommandOutput {
+    node.rswarm(&line.split_whitespace().collect::<Vec<_>>())
+}
+
+/// Creates the service `db` on `home`, with each volume at `/NAME`.
+fn create(manager: &Node<'_>, home: &Node<'_>, volumes: &[&str], options: &str) {
+    let mounts: String = volumes.iter().map(|name| format!(" --mount src={name},dst=/{name}")).collect();
+    let preference = format!("--placement-pref prefer=node.id=={},weight=100", home.node_id());
+    run(manager, &format!("service create -d --name db {preference} {mounts} {options} rswarm/demo"))
+        .success();
+    manager.until("db runs", |node| run(node, "inspect --format {{.Status.State}} db.1").out == "running\n");
+}
+
+fn write(home: &Node<'_>, volume: &str, text: &str) {
+    fs::write(home.state.join("volumes").join(volume).join("_data/rows"), text).expect("a file");
+}
+
+fn back_up(manager: &Node<'_>, volume: &str) {
+    run(manager, &format!("volume backup set {volume} --to node:{}", manager.node_id())).success();
+    run(manager, &format!("volume backup run {volume}")).success();
+}
+
+fn task_root(manager: &Node<'_>) -> String {
+    format!("/proc/{}/root", run(manager, "inspect --format {{.Status.ContainerStatus.PID}} db.1").out.trim())
+}
+
+#[track_caller]
+fn await_rows(manager: &Node<'_>, volume: &str, text: &str) {
+    manager.until("the task has the rows", |node| {
+        fs::read_to_string(format!("{}/{volume}/rows", task_root(node))).is_ok_and(|rows| rows == text)
+    });
+}
+
+#[test]
+fn a_restore_displaces_live_data_only_on_request_and_works_in_a_new_cluster() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
+    let [first, second] = &nodes[..] else { panic!("two nodes") };
+    create(first, second, &["data"], "");
+    write(second, "data", "saved");
+    back_up(first, "data");
+    write(second, "data", "later");
+
+    run(first, "volume restore data latest").rejected(1, &["has data on", "--replace"]);
+    run(first, "volume restore data latest --as ../data").rejected(1, &["invalid volume name"]);
+    let former = task_root(first);
+    let restored = run(first, "volume restore data latest --replace --to self").success();
+    assert!(restored.contains("from snapshot") && restored.contains(" ago)"), "{restored}");
+    assert!(!Path::new(&former).join("data").exists(), "the former task still runs");
+    await_rows(first, "data", "saved");
+    assert_eq!(run(first, "volume ls --cluster --format {{.State}}").success(), "current\nstale\n");
+
+    run(first, "leave --force").success();
+    first.init("127.0.0.1").success();
+    first.until("it is ready", |node| run(node, "node ls --format {{.Status}}").out == "Ready\n");
+    run(first, "volume restore data latest").rejected(1, &["--from"]);
+    run(first, &format!("volume restore data latest --as copy --from node:{}", first.node_id())).success();
+    create(first, first, &["copy"], "");
+    await_rows(first, "copy", "saved");
+}
+
+#[test]
+fn all_volumes_of_a_removed_node_are_restored_or_reported() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
+    let [first, second] = &nodes[..] else { panic!("two nodes") };
+    create(first, second, &["data", "wal", "cache"], "");
+    for volume in ["data", "wal"] {
+        write(second, volume, volume);
+        back_up(first, volume);
+    }
+    run(first, &format!("node rm --force --keep-volumes {}", second.node_id())).success();
+
+    let restored = run(first, "volume restore --all");
+    assert_eq!((restored.code, restored.out.lines().count()), (1, 2), "{}", restored.err);
+    assert!(restored.err.contains("volume reset cache"), "{}", restored.err);
+    run(first, "volume reset cache").success();
+    await_rows(first, "data", "data");
+    await_rows(first, "wal", "wal");
+    assert_eq!(run(first, "volume restore --all").success(), "");
+}
+
+#[test]
+fn a_verification_records_its_result_and_leaves_nothing_behind() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let nodes = cluster(&sandbox, 1, 1);
+    let [first, second] = &nodes[..] else { panic!("two nodes") };
+    create(first, second, &["data", "cache"], "--health-http /healthz:80 --health-interval 200ms");
+    back_up(first, "data");
+    run(first, "volume backup verify data").rejected(1, &["contains no data"]);
+    assert!(run(first, "status").out.contains("contains no data"));
+
+    write(second, "data", "saved");
+    back_up(first, "data");
+    let objects =
+        || ["service ls -q", "network ls -q", "volume ls --cluster -q"].map(|it| run(first, it).success());
+    let before = (objects(), task_root(first));
+    // This command creates a file, and never exits.
+    run(first, "volume backup verify data --timeout 3s -- /rswarm bench-stamp /data")
+        .rejected(1, &["--timeout"]);
+    assert_eq!(fs::read_dir(format!("{}/data", before.1)).expect("the live volume").count(), 1);
+    let verified = run(first, "volume backup verify data --node self -- /rswarm version").success();
+    assert!(verified.contains("Client:") && verified.contains("Verified data"), "{verified}");
+    assert!(!run(first, "status").out.contains("--timeout"));
+    assert_eq!((objects(), task_root(first)), before);
+}
