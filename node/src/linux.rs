@@ -42,6 +42,7 @@ pub fn dispatch() -> Option<ExitCode> {
     let dispatched = rswarm_chaos::lab::dispatch().or_else(rswarm::handover::dispatch);
     let dispatched = dispatched.or_else(rswarm_demo::stamp::dispatch).or_else(bench::exec::floor::dispatch);
     let dispatched = dispatched.or_else(rswarm::gateway::process::dispatch).or_else(bench::gateway::dispatch);
+    let dispatched = dispatched.or_else(rswarm::backups::child::dispatch);
     dispatched.or_else(rswarm::systemd::dispatch).or_else(dial_stdio::run_if_named_docker)
 }
 

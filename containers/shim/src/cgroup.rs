@@ -419,10 +419,9 @@ impl Cgroup {
 
     /// Freezes or thaws all processes in the cgroup, and waits for completion.
     pub fn set_frozen(&self, frozen: bool) -> io::Result<()> {
-        match (&self.layout.unified, frozen) {
-            (_, false) => self.thaw()?,
-            (Some(_), true) => self.set("", "cgroup.freeze", "1", true)?,
-            (None, true) => self.set(FREEZER_CONTROLLER, "freezer.state", "FROZEN", true)?,
+        match frozen {
+            true => self.freeze()?,
+            false => self.thaw()?,
         }
         let deadline = Instant::now() + FREEZE_TIMEOUT;
         while self.is_frozen() != frozen {
@@ -435,6 +434,14 @@ impl Cgroup {
             thread::sleep(Duration::from_millis(1));
         }
         Ok(())
+    }
+
+    /// Freezes all processes in the cgroup without waiting for completion.
+    pub fn freeze(&self) -> io::Result<()> {
+        match &self.layout.unified {
+            Some(_) => self.set("", "cgroup.freeze", "1", true),
+            None => self.set(FREEZER_CONTROLLER, "freezer.state", "FROZEN", true),
+        }
     }
 
     /// Thaws all processes in the cgroup without waiting for completion.

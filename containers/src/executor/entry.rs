@@ -5,7 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rswarm_shim::cgroup::Cgroup;
@@ -42,6 +42,8 @@ pub(super) struct ContainerEntry {
     pub(super) update_lock: Arc<tokio::sync::Mutex<()>>,
     /// When this daemon sent the container its stop signal.
     pub(super) stop_signal_sent: OnceLock<Instant>,
+    /// The end of the latest freeze for a backup.
+    pub(super) frozen_until: Mutex<Option<Instant>>,
     pub(super) stat_files: StatFiles,
     /// Whether the container is stopped because the machine shuts down.
     pub(super) stopped_by_shutdown: AtomicBool,
@@ -76,6 +78,7 @@ impl ContainerEntry {
             operation_lock: tokio::sync::Mutex::default(),
             update_lock: Arc::default(),
             stop_signal_sent: OnceLock::new(),
+            frozen_until: Mutex::default(),
             stat_files: StatFiles::default(),
         }
     }

@@ -41,6 +41,16 @@ pub(super) fn read_bind_mounts(directory: &Path) -> io::Result<Vec<BindMount>> {
     Ok(all.filter(by_a_user).collect())
 }
 
+/// Whether a container is known to have only read-only mounts of `source` and of paths below it.
+pub(super) fn is_mounted_read_only(directory: &Path, source: &Path) -> bool {
+    let config = fs::read(directory.join(CONFIG_FILE)).unwrap_or_default();
+    let Ok(spec) = serde_json::from_slice::<Spec>(&config) else { return false };
+    let mounts = spec.mounts().iter().flatten();
+    let mut mounts =
+        mounts.filter(|it| it.source().as_ref().is_some_and(|it| it.starts_with(source))).peekable();
+    mounts.peek().is_some() && mounts.all(|it| it.options().iter().flatten().any(|option| option == "ro"))
+}
+
 /// The root of a container with its bind mounts inside. It is not visible in any other mount namespace.
 /// Sources that no longer exist are left out.
 pub(super) fn open_root_with_mounts(directory: &Path) -> io::Result<OwnedFd> {

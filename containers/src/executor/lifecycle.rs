@@ -4,6 +4,7 @@ use super::entry::{
     ContainerEntry, ContainerMeta, PARTIAL_SUFFIX, containers, now_unix_ns, partial_path, record_lost_exit,
     remove_directory,
 };
+use super::freeze::{FreezeLocks, thaw_if_marked};
 use super::leftovers::TrashDirectory;
 use super::memory_files::MemoryFiles;
 use super::runtime::OciRuntime;
@@ -95,6 +96,7 @@ impl Executor {
             creation_locks: creations,
             id_allocation,
             entries,
+            freeze_locks: FreezeLocks::default(),
             trash: leftovers,
             memory_files,
             base_layer,
@@ -301,6 +303,7 @@ impl Executor {
         if !entry.run_directory.exists() && !entry.was_started() {
             return;
         }
+        thaw_if_marked(entry);
         if let Some((client, running)) = entry.connect_shim().await {
             entry.state.send_replace(State::Running(running));
             return self.watch(entry.clone(), Some(client));

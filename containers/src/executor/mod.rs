@@ -12,6 +12,7 @@ mod entry;
 mod eviction;
 mod exec;
 mod exited_mounts;
+mod freeze;
 mod host_network;
 mod layers;
 mod leftovers;
@@ -39,6 +40,7 @@ pub use attach::{AttachEnd, AttachHandle};
 use entry::{ContainerEntry, containers, remove_directory};
 pub use exec::{ExecExit, ExecHandle};
 pub use exited_mounts::BindMount;
+pub use freeze::{Freeze, VolumeWriters};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 pub use layers::ContainerLayers;
 use leftovers::TrashDirectory;
@@ -243,6 +245,7 @@ struct Inner {
     /// Held while a container with a user namespace is created.
     id_allocation: tokio::sync::Mutex<()>,
     entries: Mutex<BTreeMap<String, Arc<ContainerEntry>>>,
+    freeze_locks: freeze::FreezeLocks,
     trash: TrashDirectory,
     memory_files: MemoryFiles,
     /// The lowest layer of all containers.
@@ -324,7 +327,12 @@ impl Executor {
     /// Starts a container and returns once its command has been executed.
     pub async fn start(&self, id: &str) -> Result<RunningRecord> {
         let (executor, entry) = (self.clone(), self.entry(id)?);
-        run_to_completion(async move { executor.start_entry(&entry).await }).await
+        let delay = self.delay_freezes(&entry).await;
+        run_to_completion(async move {
+            let _delay = delay;
+            executor.start_entry(&entry).await
+        })
+        .await
     }
 
     /// Sends a container its stop signal, and kills it after `grace`. Returns `None` if it was never started.
@@ -426,7 +434,9 @@ impl Executor {
 
     /// Freezes all processes of a running container. Succeeds if they are frozen already.
     pub async fn pause(&self, id: &str) -> Result<()> {
-        self.running_entry(id)?.call(&Request::Freeze { frozen: true }).await.map(drop)
+        let entry = self.running_entry(id)?;
+        let _delay = self.delay_freezes(&entry).await;
+        entry.call(&Request::Freeze { frozen: true }).await.map(drop)
     }
 
     /// Thaws the processes of a paused container.

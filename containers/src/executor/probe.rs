@@ -1,4 +1,4 @@
-//! Health checks: exec, HTTP and TCP probes.
+//! Health checks (exec, HTTP and TCP probes), and the hooks of backups.
 
 use std::fs::File;
 use std::io;
@@ -17,6 +17,8 @@ use super::{ExecExit, Executor, dial};
 
 /// How much of a probe's output is kept, in bytes.
 const OUTPUT_MAX: usize = 4096;
+/// How much of the end of a hook's output is kept, in bytes.
+const HOOK_OUTPUT_MAX: usize = 400;
 /// How long a killed process may take to exit. After that the container's shim is considered broken.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long output is drained after the process and its descendants have exited.
@@ -76,6 +78,36 @@ impl Executor {
         ProbeOutcome { is_healthy: healthy, output }
     }
 
+    /// Runs a command as the container's user. Its descendants are killed when it exits or times out, and if the future
+    /// is dropped.
+    ///
+    /// # Errors
+    /// What went wrong, such as `exited with code 1`, and the end of the command's output.
+    pub async fn run_hook(&self, id: &str, args: &[String], limit: Duration) -> Result<(), String> {
+        let (mut reader, stdio) = output_pipe().map_err(|error| format!("failed: {error}"))?;
+        let timeout_ms = u64::try_from(limit.as_millis()).ok();
+        let exec = ExecOptions { args: args.to_vec(), timeout_ms, contained: true, ..ExecOptions::default() };
+        let entry = self.entry(id).map_err(|error| format!("failed: {error}"))?;
+        let delay = self.delay_freezes(&entry).await;
+        let run = timeout(limit.saturating_add(KILL_TIMEOUT), async {
+            let mut process = self.begin(id, exec, stdio.into()).await?;
+            drop(delay);
+            process.wait().await
+        });
+        let mut output = Vec::new();
+        let failure = match run_collecting_output(read_tail(&mut reader, &mut output), run).await {
+            Ok(Ok(ExecExit { timed_out: true, .. })) => timeout_message(limit),
+            Ok(Ok(ExecExit { code: 0, .. })) => return Ok(()),
+            Ok(Ok(ExecExit { code, .. })) => format!("exited with code {code}"),
+            Ok(Err(error)) => format!("failed: {error}"),
+            Err(_) => format!("{}, and cannot be killed", timeout_message(limit)),
+        };
+        match String::from_utf8_lossy(&output).trim() {
+            "" => Err(failure),
+            output => Err(format!("{failure}: {output}")),
+        }
+    }
+
     fn probe_target(&self, id: &str) -> Result<RunningRecord, String> {
         self.main_process(id).map_err(|error| error.to_string())
     }
@@ -87,7 +119,7 @@ impl Executor {
         let exec = ExecOptions { args: args.to_vec(), timeout_ms, contained: true, ..ExecOptions::default() };
         let run = timeout(limit + KILL_TIMEOUT, self.exec(id, exec, stdio));
         let mut output = Vec::new();
-        let result = run_collecting_output(&mut reader, &mut output, run).await;
+        let result = run_collecting_output(read_all(&mut reader, &mut output), run).await;
         let output = String::from_utf8_lossy(&output).into_owned();
         match result {
             Ok(Ok(ExecExit { timed_out: true, .. })) => {
@@ -115,12 +147,8 @@ fn output_pipe() -> io::Result<(pipe::Receiver, [OwnedFd; 3])> {
 }
 
 /// Awaits `run` while collecting output, and keeps draining briefly after it completes.
-async fn run_collecting_output<T>(
-    reader: &mut pipe::Receiver,
-    output: &mut Vec<u8>,
-    run: impl Future<Output = T>,
-) -> T {
-    let mut read = std::pin::pin!(read_all(reader, output));
+async fn run_collecting_output<T>(read: impl Future<Output = ()>, run: impl Future<Output = T>) -> T {
+    let mut read = std::pin::pin!(read);
     let mut run = std::pin::pin!(run);
     let mut is_eof = false;
     let result = loop {
@@ -141,6 +169,14 @@ async fn read_all(reader: &mut pipe::Receiver, output: &mut Vec<u8>) {
     while let Ok(count @ 1..) = reader.read(&mut buffer).await {
         let remaining = OUTPUT_MAX - output.len();
         output.extend_from_slice(&buffer[..count.min(remaining)]);
+    }
+}
+
+async fn read_tail(reader: &mut pipe::Receiver, output: &mut Vec<u8>) {
+    let mut buffer = vec![0; 64 << 10];
+    while let Ok(count @ 1..) = reader.read(&mut buffer).await {
+        output.extend_from_slice(&buffer[..count]);
+        output.drain(..output.len().saturating_sub(HOOK_OUTPUT_MAX));
     }
 }
 

@@ -205,8 +205,19 @@ impl VolumeStore {
 
     /// Promotes an import to the active copy, or to a stale one. Returns its generation.
     pub fn finish_import(&self, name: &str, as_stale: bool, is_archive: bool, now_ms: u64) -> Result<u64> {
+        self.store_import(name, &self.directory.join(IMPORT_DIR).join(name), as_stale, is_archive, now_ms)
+    }
+
+    pub(super) fn store_import(
+        &self,
+        name: &str,
+        from: &Path,
+        as_stale: bool,
+        is_archive: bool,
+        now_ms: u64,
+    ) -> Result<u64> {
         let _changing = self.lock_changes();
-        let (from, existing) = (self.directory.join(IMPORT_DIR).join(name), self.record(name)?);
+        let existing = self.record(name)?;
         if !as_stale && self.path(name).exists() {
             return Err(Error::Exists(name.into()));
         }
@@ -228,7 +239,7 @@ impl VolumeStore {
         io_context(
             name,
             "store the import",
-            write_record(&from, &record).and_then(|()| rename_durably(&from, &to)),
+            write_record(from, &record).and_then(|()| rename_durably(from, &to)),
         )?;
         self.retained_changed.send_replace(());
         Ok(generation)

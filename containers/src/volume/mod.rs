@@ -9,7 +9,7 @@
 //! .incoming/<name>/<number>/  a copy that a move is writing
 //! .import/<name>/           a copy that `volume import` is writing
 //! .removed/<name>/<number>/ marks a copy that a user has removed, until the managers know
-//! .tmp/                     unfinished or removed volumes
+//! .tmp/                     unfinished or removed volumes, and the copies that backups work on
 //! ```
 //!
 //! A volume on another file system is mounted only while a container starts, and outside of this directory.
@@ -19,6 +19,7 @@ mod anonymous;
 mod copies;
 mod copy;
 mod mount;
+pub mod staging;
 pub mod sync;
 mod uploads;
 
@@ -524,7 +525,7 @@ impl VolumeStore {
         let held = self.pin_counts.lock().unwrap_or_else(PoisonError::into_inner).contains_key(name);
         let mut users = users();
         if held {
-            users.push("a task that is being prepared".into());
+            users.push("a backup or a task that is being prepared".into());
         }
         match users.is_empty() {
             true => Ok(()),

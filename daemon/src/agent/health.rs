@@ -274,7 +274,7 @@ impl HealthChecker {
         if self.executor.is_paused(&self.container) {
             return None;
         }
-        let probed_at = self.clock.now();
+        let (probed_at, began) = (self.clock.now(), std::time::Instant::now());
         let probe = to_executor_probe(probe);
         let mut probed = std::pin::pin!(self.executor.probe(&self.container, &probe, limit));
         let outcome = tokio::select! {
@@ -284,7 +284,8 @@ impl HealthChecker {
                 probed.await
             }
         };
-        if !outcome.is_healthy && self.executor.is_paused(&self.container) {
+        let was_frozen = self.executor.was_frozen_since(&self.container, began);
+        if !outcome.is_healthy && (was_frozen || self.executor.is_paused(&self.container)) {
             return None;
         }
         Some(ProbeResult {

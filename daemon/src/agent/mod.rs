@@ -2,6 +2,7 @@
 //! passes tables to the overlay, and reports task status.
 
 mod accept_queue;
+mod backups;
 mod confirmation;
 pub mod containers;
 mod contents;
@@ -43,6 +44,7 @@ pub use task_runner::image_lease_holder;
 
 use crate::uploads::Fetcher;
 use anyhow::{Context, Result};
+use backups::{BackupHost, BackupService};
 #[cfg(test)]
 pub(crate) use directory_replica::DirectoryReplica;
 use health::HealthCheckers;
@@ -155,6 +157,7 @@ pub struct Agent {
     images: Arc<Store>,
     volumes: Arc<VolumeStore>,
     node_volumes: NodeVolumes,
+    backups: BackupService,
     upload_fetcher: Arc<Fetcher>,
     usage_history: Arc<History>,
     overlay: Overlay,
@@ -327,6 +330,20 @@ impl Agent {
         let session_stop = stop.child_token();
         let (images, volumes) = (host_services.images.clone(), host_services.volumes.clone());
         tracker.spawn(session.maintain(session_stop.clone()));
+        let backups = BackupService::start(BackupHost {
+            access: crate::backups::Access::new(
+                &host_services.config.state_dir,
+                Some((node, dialer.clone())),
+            ),
+            executor: executor.clone(),
+            store: volumes.clone(),
+            assignment: assignment.clone(),
+            outbox: agent_outbox.clone(),
+            records_dir: dir.join("backups"),
+            stop: stop.clone(),
+            tracker: tracker.clone(),
+        })
+        .await;
         let maintained = copies.clone().reconcile_loop(agent.runner.clone(), dialer, agent_outbox.clone());
         tracker.spawn(stop.clone().run_until_cancelled_owned(maintained));
         tracker
@@ -360,6 +377,7 @@ impl Agent {
             images,
             volumes,
             node_volumes: copies,
+            backups,
             upload_fetcher: uploads,
             usage_history: history,
             overlay,
@@ -505,6 +523,11 @@ impl Agent {
     /// The gRPC service `VolumeTransfer`.
     pub fn transfer_service(&self) -> TransferService {
         TransferService(self.node_volumes.clone())
+    }
+
+    /// The gRPC service `BackupAgent`.
+    pub fn backup_service(&self) -> BackupService {
+        self.backups.clone()
     }
 
     /// Shuts the overlay down. Returns its sockets for the next daemon, along with the resource usage history.

@@ -12,7 +12,7 @@ pub mod process;
 mod route_files;
 mod route_updates;
 mod routes;
-mod sandbox;
+pub(crate) mod sandbox;
 mod tasks;
 mod unreachable;
 mod wakeups;

@@ -111,11 +111,16 @@ fn run(directory: &Path, group: &str) -> Result<()> {
     runtime.block_on(serve(sockets, counts))
 }
 
-/// The UID that gateways run as. `None` if there are no privileges to drop: the process is not root, or is root only
-/// in a user namespace that does not map this UID.
+/// The UID that gateways run as; `None` if they keep the daemon's.
 pub fn gateway_uid() -> Option<u32> {
+    unprivileged_uid(GATEWAY_UID)
+}
+
+/// Returns `user`, or `None` if there are no privileges to drop: the process is not root, or is root only in a user
+/// namespace that does not map this UID.
+pub(crate) fn unprivileged_uid(user: u32) -> Option<u32> {
     let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
-    (rustix::process::geteuid().is_root() && is_mapped(&map, GATEWAY_UID)).then_some(GATEWAY_UID)
+    (rustix::process::geteuid().is_root() && is_mapped(&map, user)).then_some(user)
 }
 
 /// Whether a user namespace maps a UID. Each line of `uid_map` has the first UID inside, the first UID outside, and

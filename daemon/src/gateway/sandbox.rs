@@ -87,36 +87,36 @@ pub(super) fn forbid_connect(socket: BorrowedFd<'_>) {
 
 /// Applies the gateway's seccomp filter to the whole process, or only to this thread and the threads it spawns.
 pub(super) fn apply_seccomp(all_threads: bool) -> Result<()> {
-    let filter = seccomp_filter(&seccomp_policy().to_string()).map_err(anyhow::Error::msg)?;
+    apply_seccomp_with(vec![allow("socket", argument_equals(0, AF_UNIX))], all_threads)
+}
+
+/// Allows only threads, memory management, I/O on open sockets, and `rules`, in the format of Docker's profiles.
+pub(crate) fn apply_seccomp_with(mut rules: Vec<Value>, all_threads: bool) -> Result<()> {
+    rules.extend([
+        allow(ALLOWED_SYSCALLS, json!([])),
+        allow("mmap mprotect", argument_lacks_bits(2, PROT_EXEC)),
+        allow("clone", argument_lacks_bits(0, CLONE_NAMESPACES)),
+        // Seccomp cannot read the flags of `clone3`, which are in memory. On ENOSYS, libc falls back to `clone`.
+        json!({ "names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS }),
+        allow("ioctl", argument_equals(1, FIONBIO)),
+        allow("prctl", argument_equals(0, PR_SET_NAME)),
+        allow("prctl", argument_equals(0, PR_SET_VMA)),
+        // Limits may be read, but not set.
+        allow("prlimit64", argument_equals(2, 0)),
+    ]);
+    let policy = json!({ "defaultAction": "SCMP_ACT_ERRNO", "syscalls": rules });
+    let filter = seccomp_filter(&policy.to_string()).map_err(anyhow::Error::msg)?;
     call_filter::load(&filter, all_threads).context("the kernel rejected the seccomp filter")
 }
 
-/// The policy in the format of Docker's profiles.
-fn seccomp_policy() -> Value {
-    let allow = |names: &str, args: Value| {
-        let names: Vec<&str> = names.split_whitespace().collect();
-        json!({ "names": names, "action": "SCMP_ACT_ALLOW", "args": args })
-    };
-    json!({
-        "defaultAction": "SCMP_ACT_ERRNO",
-        "syscalls": [
-            allow(ALLOWED_SYSCALLS, json!([])),
-            allow("mmap mprotect", argument_lacks_bits(2, PROT_EXEC)),
-            allow("clone", argument_lacks_bits(0, CLONE_NAMESPACES)),
-            // Seccomp cannot read the flags of `clone3`, which are in memory. On ENOSYS, libc falls back to `clone`.
-            { "names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS },
-            allow("socket", argument_equals(0, AF_UNIX)),
-            allow("ioctl", argument_equals(1, FIONBIO)),
-            allow("prctl", argument_equals(0, PR_SET_NAME)),
-            allow("prctl", argument_equals(0, PR_SET_VMA)),
-            // Limits may be read, but not set.
-            allow("prlimit64", argument_equals(2, 0)),
-        ],
-    })
+/// A seccomp rule that allows these system calls if their arguments meet a condition.
+pub(crate) fn allow(names: &str, args: Value) -> Value {
+    let names: Vec<&str> = names.split_whitespace().collect();
+    json!({ "names": names, "action": "SCMP_ACT_ALLOW", "args": args })
 }
 
 /// A seccomp condition: the argument at `index` equals `value`.
-fn argument_equals(index: u8, value: u64) -> Value {
+pub(crate) fn argument_equals(index: u8, value: u64) -> Value {
     json!([{ "index": index, "value": value, "op": "SCMP_CMP_EQ" }])
 }
 

@@ -37,6 +37,8 @@ pub enum Purpose {
     Blobs,
     /// Volumes that move to this node.
     Volumes,
+    /// The files of backup repositories.
+    Backups,
     /// Certificate requests.
     Certificates,
 }

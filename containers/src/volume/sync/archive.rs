@@ -148,6 +148,7 @@ fn read_header(file: &mut tar::Entry<'_, impl Read>) -> io::Result<Option<Entry>
         device: makedev(number(header.device_major()), number(header.device_minor())),
         target: if is_link { normalize_path(&target) } else { target.into_owned() },
         is_link,
+        has_links: false,
         xattrs: attributes,
         path,
     }))

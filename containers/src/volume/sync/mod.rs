@@ -52,6 +52,8 @@ pub struct Entry {
     /// The target of a symbolic link, or the path of an earlier entry if this is a hard link.
     pub target: Vec<u8>,
     pub is_link: bool,
+    /// Whether later entries can be hard links to this one. A [`Writer`] does not need to know.
+    pub has_links: bool,
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 

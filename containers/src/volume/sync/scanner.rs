@@ -4,8 +4,8 @@ use super::{BLOCK_BYTES, Change, DEPTH_MAX, Entry, XATTR_MAX, error_with_path, i
 use crate::volume::copy::{directory_flags, open_directory};
 use bytes::Bytes;
 use rustix::fs::{
-    AtFlags, Dir, FileType, Mode, OFlags, SeekFrom, Stat, fgetxattr, flistxattr, fstat, fstatfs, openat,
-    readlinkat, seek, statat, syncfs,
+    AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, SeekFrom, Stat, fgetxattr, flistxattr, fstat,
+    fstatfs, ioctl_ficlone, openat, openat2, readlinkat, seek, statat, syncfs,
 };
 use rustix::io::Errno;
 use std::collections::{BTreeMap, HashMap};
@@ -53,6 +53,8 @@ pub struct Scanner {
     /// The first path of each hard-linked inode, in this round.
     hard_links: HashMap<(u64, u64), Vec<u8>>,
     buffer: Vec<u8>,
+    /// The root of the target, if it receives the contents of files as reflinks.
+    clone_target: Option<OwnedFd>,
 }
 
 impl Scanner {
@@ -66,7 +68,15 @@ impl Scanner {
             trusted_before: 0,
             hard_links: links,
             buffer,
+            clone_target: None,
         })
+    }
+
+    /// Clones the contents of files into the tree at `target` where possible, instead of sending them. The sink must
+    /// apply each change to that tree before it returns.
+    pub fn clone_files_into(&mut self, target: &Path) -> io::Result<()> {
+        self.clone_target = Some(open_directory(target)?);
+        Ok(())
     }
 
     /// Lists the files of a tree with the hashes of their blocks, so that a source can skip them.
@@ -211,7 +221,13 @@ impl Scanner {
         }
         let attributes = self.read_xattrs(&file).map_err(|error| error_with_path(path, error))?;
         sink(Change::Entry(Entry { xattrs: attributes, ..entry_from_stat(path, &stat) }))?;
-        let blocks = self.send_changed_blocks(&File::from(file), path, &stat, before.block_hashes, sink)?;
+        // A file with known blocks could not be cloned in an earlier round.
+        let is_cloned = before.block_hashes.is_empty()
+            && self.clone_contents(&file, path, &stat).map_err(|error| error_with_path(path, error))?;
+        let blocks = match is_cloned {
+            true => BTreeMap::new(),
+            false => self.send_changed_blocks(&File::from(file), path, &stat, before.block_hashes, sink)?,
+        };
         let sent = (stat.st_ctime < self.trusted_before).then(|| stat_fingerprint(&stat));
         self.tracked_files.insert(
             path.to_vec(),
@@ -222,6 +238,19 @@ impl Scanner {
             },
         );
         Ok(())
+    }
+
+    /// Returns whether the target's file now shares the contents of `file`. After a failed attempt it is one hole.
+    fn clone_contents(&self, file: &OwnedFd, path: &[u8], stat: &Stat) -> io::Result<bool> {
+        let Some(target) = &self.clone_target else { return Ok(false) };
+        let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::CLOEXEC;
+        let how = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+        let copy = File::from(openat2(target, path, flags, Mode::empty(), how)?);
+        if ioctl_ficlone(&copy, file).is_ok() {
+            return Ok(true);
+        }
+        copy.set_len(0)?;
+        copy.set_len(stat.st_size.cast_unsigned()).map(|()| false)
     }
 
     /// Sends the blocks whose hashes differ from `before`, and returns the hashes of all blocks.
@@ -294,6 +323,7 @@ fn entry_from_stat(path: &[u8], stat: &Stat) -> Entry {
         mtime: (stat.st_mtime, stat.st_mtime_nsec as u32),
         size: if is_regular { stat.st_size.cast_unsigned() } else { 0 },
         device: stat.st_rdev,
+        has_links: stat.st_nlink > 1 && FileType::from_raw_mode(stat.st_mode) != FileType::Directory,
         ..Entry::default()
     }
 }

@@ -67,6 +67,17 @@ fn a_later_round_sends_only_the_blocks_that_have_changed() {
 }
 
 #[test]
+fn a_clone_follows_its_source_with_or_without_reflinks() {
+    let (source, target) = (sample(), tempfile::tempdir().unwrap());
+    let mut scanner = Scanner::open(source.path()).unwrap();
+    scanner.clone_files_into(target.path()).unwrap();
+    round(&mut scanner, target.path());
+    fs::write(source.path().join("same"), "shorter").unwrap();
+    round(&mut scanner, target.path());
+    assert!(describe(source.path()) == describe(target.path()));
+}
+
+#[test]
 fn writes_through_a_mapping_reach_the_target() {
     use std::os::fd::AsRawFd as _;
     let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

@@ -30,6 +30,7 @@ pub struct Writer {
     /// Directories get their metadata when their contents are complete.
     pending_directories: Vec<Entry>,
     xattr_name_buffer: Vec<u8>,
+    is_durable: bool,
 }
 
 impl Writer {
@@ -42,7 +43,14 @@ impl Writer {
             file: None,
             pending_directories: Vec::new(),
             xattr_name_buffer: names,
+            is_durable: true,
         })
+    }
+
+    /// Never waits for the disk, for a tree that need not survive a crash.
+    #[must_use]
+    pub fn without_sync(self) -> Self {
+        Self { is_durable: false, ..self }
     }
 
     /// Applies one change.
@@ -57,7 +65,7 @@ impl Writer {
                 let (file, entry) = self.file_for_range(offset, bytes.len() as u64)?;
                 file.write_all_at(&bytes, offset).map_err(|error| error_with_path(&entry.path, error))?;
                 let end = offset + bytes.len() as u64;
-                if end >= WRITEBACK_BYTES && end.is_multiple_of(WRITEBACK_BYTES) {
+                if self.is_durable && end >= WRITEBACK_BYTES && end.is_multiple_of(WRITEBACK_BYTES) {
                     start_writeback(file, end - WRITEBACK_BYTES);
                 }
                 Ok(())
@@ -94,7 +102,7 @@ impl Writer {
                 .and_then(|opened| self.set_metadata(&opened, &entry))
                 .map_err(|error| error_with_path(&entry.path, error))?;
         }
-        Ok(syncfs(&*self.root)?)
+        if self.is_durable { Ok(syncfs(&*self.root)?) } else { Ok(()) }
     }
 
     fn create(&mut self, entry: Entry) -> io::Result<()> {

@@ -4,7 +4,6 @@
 mod export;
 mod pull;
 mod serve;
-mod wire;
 
 pub(super) use export::{export, measure};
 pub use serve::TransferService;
@@ -14,6 +13,7 @@ use super::session::Outbox;
 use super::task_runner::TaskRunner;
 use super::volume_reports;
 use crate::rpc::dial::Dialer;
+use crate::volume_wire as wire;
 use anyhow::{Context as _, Result, bail};
 use rswarm_containers::executor::{Executor, State};
 use rswarm_containers::volume::{self, VolumePin, VolumeStore};
@@ -269,7 +269,7 @@ impl NodeVolumes {
     }
 }
 
-async fn run_blocking<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T>
+pub(super) async fn run_blocking<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T>
 where
     T: Send + 'static,
     E: Into<anyhow::Error> + Send + 'static,

@@ -7,11 +7,11 @@ use rswarm_containers::volume::sync::{Change, Entry, KnownFile};
 use rswarm_proto::v1 as pb;
 
 /// A batch is sent once it reaches this size, in bytes.
-pub(super) const BATCH_BYTES: usize = 256 << 10;
+pub const BATCH_BYTES: usize = 256 << 10;
 /// The size of a block record: an index and a hash.
 const BLOCK_RECORD_BYTES: usize = 24;
 
-pub(super) fn encode(change: Change) -> pb::FileChange {
+pub fn encode(change: Change) -> pb::FileChange {
     let what = match change {
         Change::Entry(Entry {
             path,
@@ -23,6 +23,7 @@ pub(super) fn encode(change: Change) -> pb::FileChange {
             device,
             target,
             is_link,
+            has_links: _,
             xattrs: attributes,
         }) => {
             let attributes = attributes
@@ -51,7 +52,7 @@ pub(super) fn encode(change: Change) -> pb::FileChange {
     pb::FileChange { what: Some(what) }
 }
 
-pub(super) fn decode(change: pb::FileChange) -> std::io::Result<Change> {
+pub fn decode(change: pb::FileChange) -> std::io::Result<Change> {
     Ok(
         match change
             .what
@@ -67,6 +68,7 @@ pub(super) fn decode(change: pb::FileChange) -> std::io::Result<Change> {
                 device: entry.device,
                 target: entry.target.to_vec(),
                 is_link: entry.is_link,
+                has_links: false,
                 xattrs: entry
                     .attributes
                     .into_iter()
@@ -81,7 +83,7 @@ pub(super) fn decode(change: pb::FileChange) -> std::io::Result<Change> {
 }
 
 /// Encodes a file's entry, split into parts that each fit into a message.
-pub(super) fn encode_file(path: &[u8], file: KnownFile) -> Vec<WireFile> {
+pub fn encode_file(path: &[u8], file: KnownFile) -> Vec<WireFile> {
     let part = |blocks: &[(u64, u128)]| {
         let mut bytes = Vec::with_capacity(blocks.len() * BLOCK_RECORD_BYTES);
         for (index, hash) in blocks {
@@ -98,7 +100,7 @@ pub(super) fn encode_file(path: &[u8], file: KnownFile) -> Vec<WireFile> {
     }
 }
 
-pub(super) fn decode_file(file: &WireFile) -> (Vec<u8>, KnownFile) {
+pub fn decode_file(file: &WireFile) -> (Vec<u8>, KnownFile) {
     let blocks =
         file.blocks.chunks_exact(BLOCK_RECORD_BYTES).map(|mut it| (it.get_u64_le(), it.get_u128_le()));
     (file.path.to_vec(), KnownFile { is_link: file.is_link, block_hashes: blocks.collect() })

@@ -1,0 +1,135 @@
+//! Temporary copies of volumes, from which backups are uploaded and into which they are downloaded.
+
+use super::sync::{Change, Scanner, Writer, measure_tree};
+use super::{DATA_DIR, Result, VolumeStore, check, io_context};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+/// A copy leaves 2% of the disk free for running tasks, or this many bytes if that is less.
+const RESERVED_BYTES_MAX: u64 = 1 << 30;
+/// Free space is checked again after this many bytes, since others write to the disk too.
+const SPACE_CHECK_BYTES: u64 = 16 << 20;
+const REMOVAL_ATTEMPTS: u32 = 50;
+
+/// A directory beside the volumes. It is deleted when this is dropped, or else at the next daemon start.
+pub struct TemporaryCopy(PathBuf);
+
+/// A copy that follows a volume in rounds. After an error it must not be used again.
+pub struct StagedCopy {
+    store: Arc<VolumeStore>,
+    scanner: Scanner,
+    writer: Writer,
+    copy: TemporaryCopy,
+    /// The size of the volume before the first round.
+    pub total_bytes: u64,
+}
+
+impl VolumeStore {
+    /// Creates an empty copy.
+    pub fn create_temporary_copy(&self) -> io::Result<TemporaryCopy> {
+        let copy = TemporaryCopy(self.temp_path());
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(copy.data())?;
+        Ok(copy)
+    }
+
+    /// Turns restored files, which are on disk, into a stale copy of a volume. Returns its generation.
+    pub fn keep_as_stale(&self, name: &str, copy: TemporaryCopy, now_ms: u64) -> Result<u64> {
+        check(name)?;
+        let shared =
+            fs::metadata(&self.directory).and_then(|it| fs::set_permissions(&copy.0, it.permissions()));
+        io_context(name, "store the restored files", shared)?;
+        self.store_import(name, &copy.0, true, true, now_ms)
+    }
+
+    /// Prepares a copy of the volume files in `data`, which uses reflinks if the file system has them.
+    pub fn begin_staging(self: &Arc<Self>, data: &Path) -> io::Result<StagedCopy> {
+        let (copy, total_bytes) = (self.create_temporary_copy()?, measure_tree(data)?.bytes);
+        let mut scanner = Scanner::open(data)?;
+        match copy.supports_reflinks() {
+            true => scanner.clone_files_into(&copy.data())?,
+            false => check_free_space(&copy.0, total_bytes)?,
+        }
+        let writer = Writer::open(&copy.data())?.without_sync();
+        Ok(StagedCopy { store: self.clone(), scanner, writer, copy, total_bytes })
+    }
+}
+
+impl StagedCopy {
+    /// Copies what has changed since the last round. Unless `is_live`, no container may write meanwhile. `progress`
+    /// receives the bytes copied so far, and can abort the round.
+    pub fn copy_changes(
+        &mut self,
+        is_live: bool,
+        progress: &dyn Fn(u64) -> io::Result<()>,
+    ) -> io::Result<()> {
+        // The daemon itself writes to a volume when it merges a project's files.
+        let _merging =
+            (!is_live).then(|| self.store.merge_lock.lock().unwrap_or_else(PoisonError::into_inner));
+        let (mut copied, mut checked) = (0, 0);
+        self.scanner.scan_round(is_live, &mut |change| {
+            copied += if let Change::Data { bytes, .. } = &change { bytes.len() as u64 } else { 0 };
+            if copied - checked >= SPACE_CHECK_BYTES {
+                checked = copied;
+                check_free_space(&self.copy.0, 0)?;
+            }
+            progress(copied)?;
+            self.writer.apply(change)
+        })?;
+        self.writer.finish_round()
+    }
+
+    /// The copy as the last round has left it.
+    pub fn finish(self) -> TemporaryCopy {
+        self.copy
+    }
+}
+
+impl TemporaryCopy {
+    /// The directory of its files.
+    pub fn data(&self) -> PathBuf {
+        self.0.join(DATA_DIR)
+    }
+
+    fn supports_reflinks(&self) -> bool {
+        let (original, clone) = (self.0.join("original"), self.0.join("clone"));
+        let cloned = fs::write(&original, [0; 4096])
+            .and_then(|()| Ok(rustix::fs::ioctl_ficlone(File::create(clone)?, File::open(original)?)?));
+        cloned.is_ok()
+    }
+}
+
+impl Drop for TemporaryCopy {
+    fn drop(&mut self) {
+        let path = std::mem::take(&mut self.0);
+        let _ = std::thread::Builder::new().name("remove-copy".into()).spawn(move || {
+            // A canceled download may still be creating files.
+            for _ in 0..REMOVAL_ATTEMPTS {
+                if fs::remove_dir_all(&path).is_ok() || !path.exists() {
+                    return;
+                }
+                std::thread::sleep(Duration::from_millis(100));
+            }
+            tracing::warn!(path = %path.display(), "cannot remove a temporary copy of a volume");
+        });
+    }
+}
+
+/// Fails with [`io::ErrorKind::StorageFull`] unless `bytes` fit on the disk of `path`, with a reserve for running tasks.
+pub fn check_free_space(path: &Path, bytes: u64) -> io::Result<()> {
+    let disk = rustix::fs::statvfs(path)?;
+    let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+    let needed = bytes.saturating_add((size / 50).min(RESERVED_BYTES_MAX));
+    if needed <= free {
+        return Ok(());
+    }
+    let message = format!(
+        "not enough disk space: {} MiB are needed, and {} MiB are free",
+        needed.div_ceil(1 << 20),
+        free >> 20
+    );
+    Err(io::Error::new(io::ErrorKind::StorageFull, message))
+}

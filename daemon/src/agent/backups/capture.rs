@@ -1,0 +1,136 @@
+//! Makes a crash-consistent copy of a volume. Most of it is copied while the writers run, and only the last changes
+//! while they are frozen or stopped.
+
+use super::run::Run;
+use anyhow::{Context as _, Result, anyhow, bail};
+use rswarm_containers::executor::Freeze;
+use rswarm_containers::host_path;
+use rswarm_containers::volume::staging::StagedCopy;
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
+
+const FREEZE_ATTEMPTS: u32 = 3;
+/// Rounds are repeated until one takes less than this, or [`CATCH_UP_ROUNDS_MAX`] times.
+const SHORT_ROUND: Duration = Duration::from_millis(500);
+const CATCH_UP_ROUNDS_MAX: u32 = 3;
+const STOP_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// The state of the writers during a round.
+enum Writers {
+    Running,
+    Frozen(Freeze),
+    Stopped,
+}
+
+impl Run {
+    /// Copies the whole volume while its writers run.
+    pub(super) async fn pre_copy(&self, data: &Path) -> Result<StagedCopy> {
+        let (store, data) = (self.shared.host.store.clone(), data.to_owned());
+        let staged = host_path::run(&self.job.volume, move || store.begin_staging(&data))
+            .await?
+            .map_err(copy_error)?;
+        self.handle.begin_step("copying the volume", staged.total_bytes);
+        Ok(self.copy_round(staged, Writers::Running).await?.0)
+    }
+
+    /// Completes the copy with the writers frozen. Also returns how long they were.
+    pub(super) async fn complete_frozen(&self, mut staged: StagedCopy) -> Result<(StagedCopy, Duration)> {
+        let (host, volume, limit) = (&self.shared.host, &self.job.volume, self.spec.freeze_limit());
+        let (data, mut paused, mut last) = (host.store.data_path(volume)?, Duration::ZERO, limit);
+        for _ in 0..FREEZE_ATTEMPTS {
+            staged = self.catch_up(staged).await?;
+            let writers = host.executor.volume_writers(volume, &data).await;
+            if writers.is_empty() {
+                return Ok((self.copy_round(staged, Writers::Stopped).await?.0, paused));
+            }
+            drop(writers);
+            let freeze = host.executor.freeze_writers(volume, &data, limit).await.map_err(|error| {
+                anyhow!("cannot freeze the volume's writers: {error}; use --consistency stop or --consistency hook")
+            })?;
+            let Some(freeze) = freeze else { continue };
+            self.handle.begin_step("copying with the writers frozen", 0);
+            // A round that outlasts the freeze continues, and shortens the next attempt.
+            let began = Instant::now();
+            let (copied, frozen) = self.copy_round(staged, Writers::Frozen(freeze)).await?;
+            if let Some(frozen) = frozen {
+                return Ok((copied, paused + frozen));
+            }
+            (staged, last) = (copied, began.elapsed());
+            paused += last.min(limit);
+        }
+        let took = if last > limit { format!(", the last of which took {last:.1?}") } else { String::new() };
+        bail!(
+            "cannot copy the last changes within a freeze of {limit:?} ({FREEZE_ATTEMPTS} attempts{took}): raise \
+             --max-freeze, use --consistency stop, or use --consistency hook with a dump"
+        )
+    }
+
+    /// Completes the copy with the writers stopped by the leader. Also returns how long that took.
+    pub(super) async fn complete_stopped(&self, staged: StagedCopy) -> Result<(StagedCopy, Duration)> {
+        let (host, volume) = (&self.shared.host, &self.job.volume);
+        let (staged, data) = (self.catch_up(staged).await?, host.store.data_path(volume)?);
+        self.handle.begin_step("stopping the writers", 0);
+        let mut requested_at = None;
+        let stopped = tokio::time::timeout(STOP_TIMEOUT, async {
+            loop {
+                let writers = host.executor.volume_writers(volume, &data).await;
+                if writers.is_empty() {
+                    return writers;
+                }
+                drop(writers);
+                requested_at.get_or_insert_with(Instant::now);
+                self.handle.set_needs_writers_stopped(true);
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        });
+        let _none_can_start = stopped.await.ok().with_context(|| {
+            format!(
+                "the volume's writers did not stop within {STOP_TIMEOUT:?}: check their stop grace period"
+            )
+        })?;
+        self.handle.begin_step("copying with the writers stopped", 0);
+        let (staged, _) = self.copy_round(staged, Writers::Stopped).await?;
+        Ok((staged, requested_at.map(|at| at.elapsed()).unwrap_or_default()))
+    }
+
+    async fn catch_up(&self, mut staged: StagedCopy) -> Result<StagedCopy> {
+        self.handle.begin_step("copying recent changes", 0);
+        for _ in 0..CATCH_UP_ROUNDS_MAX {
+            let began = Instant::now();
+            (staged, _) = self.copy_round(staged, Writers::Running).await?;
+            if began.elapsed() < SHORT_ROUND {
+                break;
+            }
+        }
+        Ok(staged)
+    }
+
+    /// Also returns the length of the freeze, if there is one and it has lasted for the whole round.
+    async fn copy_round(
+        &self,
+        mut staged: StagedCopy,
+        writers: Writers,
+    ) -> Result<(StagedCopy, Option<Duration>)> {
+        let (handle, dropped) = (self.handle.clone(), CancellationToken::new());
+        let _abort_on_drop = dropped.clone().drop_guard();
+        let copied = host_path::run(&self.job.volume, move || {
+            staged.copy_changes(matches!(writers, Writers::Running), &|bytes| {
+                handle.update_progress(|progress| progress.bytes = bytes);
+                if dropped.is_cancelled() { Err(io::Error::other("canceled")) } else { Ok(()) }
+            })?;
+            Ok((staged, if let Writers::Frozen(freeze) = writers { freeze.finish() } else { None }))
+        });
+        copied.await?.map_err(copy_error)
+    }
+}
+
+fn copy_error(error: io::Error) -> anyhow::Error {
+    let fix = match error.kind() {
+        io::ErrorKind::StorageFull => "; free some space, or use --consistency hook, which needs no copy",
+        _ => "",
+    };
+    anyhow!("cannot copy the volume on its node: {error}{fix}")
+}

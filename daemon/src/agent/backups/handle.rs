@@ -1,0 +1,59 @@
+//! The status of a run, which outlives the calls of the leaders that follow it.
+
+use super::{REPORT_INTERVAL, locked};
+use crate::rpc::Sink;
+use rswarm_proto::v1 as pb;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+/// The part of a run that leaders follow.
+pub(super) struct RunHandle {
+    pub(super) id: u64,
+    pub(super) cancel: CancellationToken,
+    pub(super) status: watch::Sender<pb::VolumeBackupStatus>,
+    pub(super) followed_at: Mutex<Instant>,
+}
+
+impl RunHandle {
+    pub(super) fn new(id: u64) -> Arc<Self> {
+        let (cancel, status) = Default::default();
+        let handle = Arc::new(Self { id, cancel, status, followed_at: Mutex::new(Instant::now()) });
+        handle.begin_step("waiting for other backups on the node", 0);
+        handle
+    }
+
+    /// Sends the status until the run or the call ends.
+    pub(super) async fn report_to(&self, sink: Sink<pb::VolumeBackupStatus>) {
+        let mut changes = self.status.subscribe();
+        loop {
+            let status = changes.borrow_and_update().clone();
+            let is_last = status.result.is_some();
+            if sink.send(Ok(status)).await.is_err() || is_last {
+                return;
+            }
+            *locked(&self.followed_at) = Instant::now();
+            let _ = timeout(REPORT_INTERVAL, changes.changed()).await;
+        }
+    }
+
+    pub(super) fn begin_step(&self, step: &str, total_bytes: u64) {
+        let progress = pb::BackupProgress { step: step.into(), bytes: 0, total_bytes };
+        self.status.send_modify(|status| status.progress = Some(progress));
+    }
+
+    /// Changes the byte counts of the next periodic report.
+    pub(super) fn update_progress(&self, update: impl FnOnce(&mut pb::BackupProgress)) {
+        self.status.send_if_modified(|status| {
+            update(status.progress.get_or_insert_default());
+            false
+        });
+    }
+
+    pub(super) fn set_needs_writers_stopped(&self, needs: bool) {
+        self.status
+            .send_if_modified(|status| std::mem::replace(&mut status.needs_writers_stopped, needs) != needs);
+    }
+}

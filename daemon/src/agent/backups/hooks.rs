@@ -1,0 +1,113 @@
+//! Runs the `before` and `after` hooks of a backup in a container of their service.
+
+use super::super::task_runner::{container_id, parse_task_id};
+use super::super::volume_reports::container_volumes;
+use super::BackupHost;
+use super::record::{OwedHook, RunRecord};
+use anyhow::{Context as _, Result, anyhow};
+use rswarm_containers::executor::State;
+use rswarm_control::model::Desired;
+use rswarm_proto::v1 as pb;
+use std::time::Duration;
+
+/// How long a hook waits for a task that is starting, or that replaces the one that ran `before`.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+impl BackupHost {
+    /// The ID of the service that runs the hooks, or else of one that mounts the volume; empty if there is none.
+    pub(super) fn affected_service(&self, job: &pb::VolumeBackupJob) -> String {
+        if !job.hook_service.is_empty() {
+            return job.hook_service.clone();
+        }
+        let users = self.executor.list().into_iter().filter(|it| container_volumes(it).contains(&job.volume));
+        let assignment = self.assignment.borrow();
+        let tasks = users.filter_map(|it| assignment.tasks.get(&parse_task_id(&it.id)?));
+        tasks.map(|task| task.service.to_string()).min().unwrap_or_default()
+    }
+
+    /// The container that runs the hooks of `service`. Waits only for a task that is already assigned to this node.
+    pub(super) async fn hook_container(&self, service: &str, volume: &str) -> Result<String> {
+        let found = poll(|| match self.ready_container(service, volume) {
+            None if self.wanted_tasks(service).is_empty() => Some(None),
+            found => found.map(Some),
+        });
+        found.await.flatten().context(
+            "the hooks need a running container of their service on the volume's node, and there is none: start the \
+             service, choose another with --service, or remove the hooks",
+        )
+    }
+
+    pub(super) async fn execute_hook(
+        &self,
+        name: &str,
+        container: &str,
+        command: &[String],
+        limit: Duration,
+    ) -> Result<()> {
+        self.executor
+            .run_hook(container, command, limit)
+            .await
+            .map_err(|why| anyhow!("the {name} hook {why}"))
+    }
+
+    /// Runs the `after` hook if it is owed, and records the outcome.
+    pub(super) async fn run_owed_hook(&self, record: &mut RunRecord) {
+        let Some(hook) = record.owed_hook.take() else { return };
+        if let Err(error) = self.run_after(&hook, &record.volume).await {
+            record.add_error(&error);
+        }
+        record.save_or_warn(&self.records_dir).await;
+    }
+
+    async fn run_after(&self, hook: &OwedHook, volume: &str) -> Result<()> {
+        let found = poll(|| match self.keeps_running(&hook.container) {
+            true => Some(hook.container.clone()),
+            false => self.ready_container(&hook.service, volume),
+        });
+        let container = found.await.with_context(|| {
+            format!("the after hook did not run: its service had no running container for {START_TIMEOUT:?}")
+        })?;
+        self.execute_hook("after", &container, &hook.command, Duration::from_millis(hook.timeout_ms)).await
+    }
+
+    /// This needs no assignment, which a restarted daemon does not have until it reaches a leader.
+    fn keeps_running(&self, container: &str) -> bool {
+        let desired = parse_task_id(container)
+            .and_then(|id| Some(self.assignment.borrow().tasks.get(&id)?.desired_state));
+        desired.is_none_or(|desired| desired == Desired::Running)
+            && self.executor.inspect(container).is_ok_and(|it| matches!(it.state, State::Running(_)))
+    }
+
+    /// A container that has passed its first health check, preferably one with the volume.
+    fn ready_container(&self, service: &str, volume: &str) -> Option<String> {
+        let mut tasks = self.wanted_tasks(service);
+        tasks.retain(|task| {
+            self.outbox.latest_report(*task).is_some_and(|it| it.observed() == pb::Observed::Running)
+        });
+        let containers = tasks.into_iter().filter_map(|task| self.executor.inspect(&container_id(task)).ok());
+        let running = containers.filter(|it| matches!(it.state, State::Running(_)));
+        running.min_by_key(|it| !container_volumes(it).contains(volume)).map(|it| it.id)
+    }
+
+    fn wanted_tasks(&self, service: &str) -> Vec<rswarm_control::ids::TaskId> {
+        let assignment = self.assignment.borrow();
+        let wanted = assignment
+            .tasks
+            .values()
+            .filter(|it| !it.is_terminal && matches!(it.desired_state, Desired::Ready | Desired::Running));
+        wanted.filter(|task| task.service.to_string() == service).map(|task| task.id).collect()
+    }
+}
+
+async fn poll<T>(find: impl Fn() -> Option<T>) -> Option<T> {
+    let found = async {
+        loop {
+            if let Some(found) = find() {
+                return found;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(START_TIMEOUT, found).await.ok()
+}

@@ -1,0 +1,238 @@
+//! The backup process, which performs one operation on one repository.
+
+use super::protocol::{
+    self, CANCEL_GRACE, COMMAND, Frame, Job, Operation, Outcome, Output, S3Settings, Snapshot,
+};
+use super::{confinement, files};
+use crate::volume_wire;
+use anyhow::{Context as _, Result, bail};
+use bytes::Bytes;
+use pb::repository_request::{Operation as FileOperation, Range, Whole};
+use prost::Message as _;
+use rswarm_backup::{Entry, Item, NewSnapshot, Repository, S3Config, S3Storage, Storage, StoredFile};
+use rswarm_containers::volume::sync::{self, Change};
+use rswarm_control::backups::{SnapshotInfo, expired};
+use rswarm_control::model::BackupSpec;
+use rswarm_control::time::WallTime;
+use rswarm_https::HttpsClient;
+use rswarm_proto::v1 as pb;
+use rustix::event::{PollFd, PollFlags, poll};
+use std::io::{self, BufReader};
+use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixStream;
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+static IS_CANCELED: AtomicBool = AtomicBool::new(false);
+
+/// Runs a backup process, if this process was started for that purpose.
+pub fn dispatch() -> Option<ExitCode> {
+    std::env::args_os().nth(1).filter(|first| first == COMMAND)?;
+    let reported = io::stdin().as_fd().try_clone_to_owned().map(UnixStream::from).and_then(|daemon| {
+        let outcome: Outcome = perform_job(&daemon).map_err(|error| format!("{error:#}"));
+        protocol::send(&daemon, &Frame::from_value(&outcome)?)
+    });
+    Some(if reported.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn perform_job(daemon: &UnixStream) -> Result<Output> {
+    let Job { password, s3, operation } = protocol::receive::<Frame>(daemon)?.to_value()?;
+    // This reads the system's CA certificates, so it precedes the confinement.
+    let s3 = s3.map(open_s3).transpose()?;
+    confinement::confine(s3.is_some()).context("cannot confine the backup process")?;
+    std::thread::Builder::new().spawn(exit_after_hangup)?;
+
+    let storage: Box<dyn Storage> = match (s3, &operation) {
+        (Some(s3), Operation::ListVolumes) => {
+            return Ok(Output { volumes: s3.repositories()?, ..Output::default() });
+        }
+        (Some(s3), _) => Box::new(s3),
+        (None, _) => Box::new(DaemonStorage(Mutex::new(io::stdout().as_fd().try_clone_to_owned()?.into()))),
+    };
+    let storage: Arc<dyn Storage> = Arc::new(Cancelable(storage));
+    let open = || Repository::open(storage.clone(), &password);
+    let existing = || open()?.context("there is no repository");
+    let mut snapshots = Vec::new();
+    match operation {
+        Operation::ListVolumes => bail!("only the daemon can list these repositories"),
+        Operation::ListSnapshots => {
+            snapshots = open()?.map(|it| it.snapshots()).transpose()?.unwrap_or_default()
+        }
+        Operation::CheckWritable => Repository::open_or_init(storage.clone(), &password)?.check_writable()?,
+        Operation::Upload { time_ms, cluster, generation, hostname } => {
+            let repository = Repository::open_or_init(storage.clone(), &password)?;
+            let snapshot = NewSnapshot { time: WallTime(time_ms), cluster, generation, hostname };
+            snapshots.push(store_tree(&repository, snapshot, daemon).inspect_err(|error| {
+                if error.downcast_ref().is_some_and(rswarm_backup::Error::is_full) {
+                    // Frees what this attempt has written. Failing that, the next successful backup does.
+                    let _ = repository.prune(&[]);
+                }
+            })?);
+        }
+        Operation::ApplyRetention { encoded_spec, cluster, now_ms } => {
+            let (spec, repository) =
+                (BackupSpec::try_from(pb::BackupSpec::decode(&encoded_spec[..])?)?, existing()?);
+            repository.prune(&expired(&spec, &cluster, &repository.snapshots()?, WallTime(now_ms)))?;
+        }
+        Operation::Download { id } => {
+            existing()?.restore(&id, &mut |item| protocol::send(daemon, &to_frame(item)))?
+        }
+    }
+    Ok(Output { snapshots: snapshots.into_iter().map(Snapshot).collect(), ..Output::default() })
+}
+
+fn open_s3(settings: S3Settings) -> Result<S3Storage> {
+    let S3Settings { endpoint, region, bucket, prefix, access_key_id, secret_access_key, session_token } =
+        settings;
+    let config =
+        S3Config { endpoint, region, bucket, prefix, access_key_id, secret_access_key, session_token };
+    Ok(S3Storage::new(HttpsClient::new()?, config)?)
+}
+
+/// Only a tree that the daemon declares complete becomes a snapshot.
+fn store_tree(repository: &Repository, snapshot: NewSnapshot, daemon: &UnixStream) -> Result<SnapshotInfo> {
+    let (mut writer, mut daemon) = (repository.backup(snapshot)?, BufReader::new(daemon));
+    while let Frame { change: Some(change), has_links, .. } = protocol::receive(&mut daemon)? {
+        match volume_wire::decode(change)? {
+            Change::Entry(sync::Entry {
+                path,
+                mode,
+                uid,
+                gid,
+                mtime,
+                size,
+                device,
+                target,
+                is_link,
+                xattrs,
+                ..
+            }) => {
+                writer.add(Entry {
+                    path,
+                    mode,
+                    uid,
+                    gid,
+                    mtime,
+                    size,
+                    device,
+                    target,
+                    is_link,
+                    xattrs,
+                    has_links,
+                })?;
+            }
+            Change::Data { offset, bytes } => writer.write(offset, &bytes)?,
+            Change::Hole { .. } | Change::Remove(_) => bail!("a snapshot cannot be changed"),
+        }
+    }
+    Ok(writer.finish()?)
+}
+
+fn to_frame(item: Item) -> Frame {
+    let change = match item {
+        Item::Entry(Entry {
+            path,
+            mode,
+            uid,
+            gid,
+            mtime,
+            size,
+            device,
+            target,
+            is_link,
+            xattrs,
+            has_links,
+        }) => Change::Entry(sync::Entry {
+            path,
+            mode,
+            uid,
+            gid,
+            mtime,
+            size,
+            device,
+            target,
+            is_link,
+            xattrs,
+            has_links,
+        }),
+        Item::Data { offset, bytes } => Change::Data { offset, bytes },
+    };
+    Frame { change: Some(volume_wire::encode(change)), ..Frame::default() }
+}
+
+/// Ends the process when the daemon cancels the job or dies. Unlike a signal, this leaves time to release the lock.
+fn exit_after_hangup() {
+    let daemon = io::stdin();
+    while poll(&mut [PollFd::new(&daemon, PollFlags::RDHUP)], None) == Err(rustix::io::Errno::INTR) {}
+    IS_CANCELED.store(true, Ordering::Relaxed);
+    std::thread::sleep(CANCEL_GRACE);
+    std::process::exit(1);
+}
+
+/// After a cancellation, fails every request except the removal of a lock.
+struct Cancelable(Box<dyn Storage>);
+
+impl Cancelable {
+    fn active(&self) -> io::Result<&dyn Storage> {
+        if IS_CANCELED.load(Ordering::Relaxed) { Err(io::Error::other("canceled")) } else { Ok(&*self.0) }
+    }
+}
+
+impl Storage for Cancelable {
+    fn list(&self, directory: &str) -> io::Result<Vec<StoredFile>> {
+        self.active()?.list(directory)
+    }
+
+    fn read(&self, path: &str) -> io::Result<Bytes> {
+        self.active()?.read(path)
+    }
+
+    fn read_range(&self, path: &str, offset: u64, length: u64) -> io::Result<Bytes> {
+        self.active()?.read_range(path, offset, length)
+    }
+
+    fn write(&self, path: &str, bytes: Bytes) -> io::Result<()> {
+        self.active()?.write(path, bytes)
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        if path.starts_with("locks/") { self.0.remove(path) } else { self.active()?.remove(path) }
+    }
+}
+
+/// A repository in a directory or on a node, which only the daemon can reach.
+struct DaemonStorage(Mutex<UnixStream>);
+
+impl DaemonStorage {
+    fn call(&self, path: &str, operation: FileOperation) -> io::Result<pb::RepositoryResponse> {
+        let socket = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let request =
+            pb::RepositoryRequest { volume: String::new(), path: path.into(), operation: Some(operation) };
+        protocol::send(&*socket, &request)?;
+        files::into_result(protocol::receive(&*socket)?)
+    }
+}
+
+impl Storage for DaemonStorage {
+    fn list(&self, directory: &str) -> io::Result<Vec<StoredFile>> {
+        let files = self.call(directory, FileOperation::List(Whole {}))?.files;
+        Ok(files.into_iter().map(|file| StoredFile { path: file.path, size: file.size }).collect())
+    }
+
+    fn read(&self, path: &str) -> io::Result<Bytes> {
+        Ok(self.call(path, FileOperation::Read(Whole {}))?.data)
+    }
+
+    fn read_range(&self, path: &str, offset: u64, length: u64) -> io::Result<Bytes> {
+        Ok(self.call(path, FileOperation::ReadRange(Range { offset, length }))?.data)
+    }
+
+    fn write(&self, path: &str, bytes: Bytes) -> io::Result<()> {
+        self.call(path, FileOperation::Write(bytes)).map(drop)
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        self.call(path, FileOperation::Remove(Whole {})).map(drop)
+    }
+}

@@ -1,0 +1,195 @@
+//! The operations on the repository of a volume or of the cluster in one destination. Dropping a future cancels its
+//! operation. Errors do not name the destination.
+
+use super::files::{self, LocalRepositories, STORE_DIR, VOLUMES_DIR, repository_path};
+pub use super::process::Progress;
+use super::process::{Tree, run_job, sanitized_error};
+use super::protocol::{Job, Operation, Output, S3Settings};
+use super::store_client::StoreClient;
+use crate::rpc::dial::{Dialer, Purpose};
+use anyhow::{Context as _, Result, bail, ensure};
+use prost::Message as _;
+use rswarm_control::backups::{Credentials, Destination, SnapshotInfo};
+use rswarm_control::disk::Thresholds;
+use rswarm_control::ids::NodeId;
+use rswarm_control::model::{BackupSpec, StoredSnapshot, is_volume_name};
+use rswarm_control::time::WallTime;
+use rswarm_proto::v1 as pb;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::Semaphore;
+
+/// Limits the processes that list snapshots, each of which needs tens of megabytes to derive its key.
+static LISTINGS: Semaphore = Semaphore::const_new(8);
+
+/// How this machine reaches destinations.
+#[derive(Clone)]
+pub struct Access {
+    own_store: PathBuf,
+    member: Option<(NodeId, Arc<Dialer>)>,
+}
+
+/// The tags of a new snapshot.
+#[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
+pub struct NewSnapshot {
+    pub time: WallTime,
+    pub cluster: String,
+    pub generation: u64,
+}
+
+/// One repository, which need not exist yet.
+#[derive(Clone)]
+pub struct Repository {
+    access: Access,
+    destination: pb::BackupDestination,
+    volume: String,
+    /// The time of the snapshot that was uploaded, from which retention counts.
+    uploaded_at: OnceLock<WallTime>,
+}
+
+impl Access {
+    /// `member` is `None` on a machine that is in no cluster.
+    pub fn new(state_dir: &Path, member: Option<(NodeId, Arc<Dialer>)>) -> Self {
+        Self { own_store: state_dir.join(STORE_DIR), member }
+    }
+}
+
+impl Repository {
+    /// The repository of `volume`, or of the cluster if that is empty. A destination whose name is an absolute path is
+    /// a directory of this machine.
+    pub fn new(access: &Access, destination: &pb::BackupDestination, volume: &str) -> Self {
+        Self {
+            access: access.clone(),
+            destination: destination.clone(),
+            volume: volume.into(),
+            uploaded_at: OnceLock::new(),
+        }
+    }
+
+    /// The snapshots, oldest first; none if there is no repository.
+    pub async fn snapshots(&self) -> Result<Vec<SnapshotInfo>> {
+        let _permit = LISTINGS.acquire().await?;
+        let output = self.execute(Operation::ListSnapshots, Tree::None).await?;
+        Ok(output.snapshots.into_iter().map(|snapshot| snapshot.0).collect())
+    }
+
+    /// The volumes that have a repository in the same destination, sorted.
+    pub async fn volumes(&self) -> Result<Vec<String>> {
+        let mut volumes = match self.store_client(false)? {
+            None => self.execute(Operation::ListVolumes, Tree::None).await?.volumes,
+            Some(mut store) => {
+                let operation = Some(pb::repository_request::Operation::ListVolumes(Default::default()));
+                let response = store.call(pb::RepositoryRequest { operation, ..Default::default() }).await;
+                let listed =
+                    files::into_result(response).map_err(|error| sanitized_error(&error.to_string()))?;
+                listed.files.into_iter().map(|file| file.path).collect()
+            }
+        };
+        volumes.retain(|name| is_volume_name(name));
+        volumes.sort();
+        Ok(volumes)
+    }
+
+    /// Creates the repository if necessary, and checks that the credentials can write to it.
+    pub async fn check_writable(&self) -> Result<()> {
+        self.execute(Operation::CheckWritable, Tree::None).await.map(drop)
+    }
+
+    /// Stores the files in `directory`. Files that vanish meanwhile are skipped; an unreadable one fails the snapshot.
+    pub async fn upload(
+        &self,
+        directory: &Path,
+        snapshot: NewSnapshot,
+        progress: Progress,
+    ) -> Result<StoredSnapshot> {
+        let (NewSnapshot { time, cluster, generation }, hostname) = (snapshot, crate::machine::hostname());
+        let operation = Operation::Upload { time_ms: time.0, cluster, generation, hostname };
+        let mut output = self.execute(operation, Tree::Upload(directory.into(), progress)).await?;
+        let SnapshotInfo { id, total_bytes, added_bytes, .. } =
+            output.snapshots.pop().context("no snapshot was stored")?.0;
+        self.uploaded_at.get_or_init(|| time);
+        Ok(StoredSnapshot {
+            destination: self.destination.name.clone(),
+            id,
+            total_bytes,
+            sent_bytes: added_bytes,
+        })
+    }
+
+    /// After an upload, removes the expired snapshots of `cluster`, and the data that no snapshot needs.
+    pub async fn apply_retention(&self, spec: &BackupSpec, cluster: &str) -> Result<()> {
+        let now_ms = self.uploaded_at.get().context("retention applies only after a backup")?.0;
+        let encoded_spec = pb::BackupSpec::from(spec).encode_to_vec();
+        self.execute(Operation::ApplyRetention { encoded_spec, cluster: cluster.into(), now_ms }, Tree::None)
+            .await
+            .map(drop)
+    }
+
+    /// Writes the files of a snapshot into an empty directory, and waits until they are on disk.
+    pub async fn download(&self, id: &str, directory: &Path, progress: Progress) -> Result<()> {
+        self.execute(Operation::Download { id: id.into() }, Tree::Download(directory.into(), progress))
+            .await
+            .map(drop)
+    }
+
+    async fn execute(&self, operation: Operation, tree: Tree) -> Result<Output> {
+        let store = self.store_client(operation.writes())?;
+        let path = match operation {
+            Operation::ListVolumes => VOLUMES_DIR.to_owned(),
+            _ => repository_path(&self.volume)?,
+        };
+        let mut job = Job { password: String::new(), s3: None, operation };
+        // The backups of volumes on a node are as unprotected as the volumes themselves.
+        if store.is_none() || self.volume.is_empty() {
+            let credentials = Credentials::parse(&self.destination.credentials)?;
+            ensure!(!credentials.password.is_empty(), "the credentials have no RESTIC_PASSWORD");
+            job.password.clone_from(&credentials.password);
+            job.s3 = store.is_none().then(|| self.s3_settings(credentials, &path)).transpose()?;
+        }
+        Box::pin(run_job(job, store, &self.volume, tree)).await
+    }
+
+    /// `None` unless the destination is a directory or a node.
+    fn store_client(&self, writes: bool) -> Result<Option<StoreClient>> {
+        let pb::BackupDestination { name, node, node_addr, .. } = &self.destination;
+        let local =
+            |root| Some(StoreClient::Local(LocalRepositories { root, thresholds: Thresholds::default() }));
+        Ok(match self.access.member.as_ref().filter(|_| !node.is_empty()) {
+            // Writes go through this node's own service, which has its disk thresholds.
+            Some((own, _)) if own.to_string() == *node && !writes => local(self.access.own_store.clone()),
+            Some((_, dialer)) => Some(StoreClient::Node {
+                channel: dialer.channel(node, node_addr, Purpose::Backups)?,
+                failing_since: None,
+            }),
+            None if name.starts_with('/') => {
+                ensure!(!writes, "backups can only be read from a directory");
+                local(name.into())
+            }
+            None => None,
+        })
+    }
+
+    fn s3_settings(&self, credentials: Credentials, path: &str) -> Result<S3Settings> {
+        let destination = self.destination.name.parse::<Destination>()?;
+        credentials.check_for(&destination, &self.volume)?;
+        let Destination::S3(location) = destination else {
+            let directory = self.access.own_store.display();
+            bail!(
+                "only its own cluster can reach a node: name a copy of that node's directory {directory} instead"
+            );
+        };
+        let Credentials { access_key_id, secret_access_key, session_token, region, endpoint, .. } =
+            credentials;
+        let optional = |value: String| Some(value).filter(|value| !value.is_empty());
+        Ok(S3Settings {
+            endpoint: location.endpoint.or(optional(endpoint)),
+            region: optional(region),
+            bucket: location.bucket,
+            prefix: format!("{}/{path}", location.prefix).trim_start_matches('/').to_owned(),
+            access_key_id,
+            secret_access_key,
+            session_token: optional(session_token),
+        })
+    }
+}
