@@ -1,13 +1,14 @@
 //! `rswarm compose ps`, `rswarm compose logs -f web`, `rswarm compose exec web sh`
 
+use crate::Context;
 use crate::service::logs::LogOptions;
 use crate::service::ps::{self, PsOptions};
 use crate::stack::build::command::ComposeBuild;
 use crate::stack::project_options::ProjectOptions;
-use crate::stack::short_names;
+use crate::stack::ps::print_logs;
 use crate::stack::source::FileOptions;
+use crate::stack::{cron_jobs, short_names};
 use crate::task::exec::{ExecOptions, StreamOptions};
-use crate::{Context, pb};
 use anyhow::Result;
 use rswarm_control::model::Task;
 use std::io::IsTerminal as _;
@@ -89,9 +90,8 @@ impl Compose {
         match command {
             TasksCommand::Ps { services, all, names, options } => {
                 options.check()?;
-                let services = short_names::services(&mut client, &project, &services).await?;
-                let mut listed =
-                    client.tasks(pb::ListTasksRequest { services, ..Default::default() }).await?;
+                let set = short_names::select(&mut client, &project, &services).await?;
+                let mut listed = cron_jobs::tasks(&mut client, &set).await?;
                 listed
                     .tasks
                     .retain(|task| all || !Task::try_from(task.clone()).is_ok_and(|task| !task.is_live()));
@@ -100,14 +100,18 @@ impl Compose {
                 }
                 let tasks: Vec<Task> = rswarm_client::decode_all(listed.tasks)?;
                 let prefix = format!("{project}_");
-                let names: std::collections::BTreeSet<&str> =
-                    tasks.iter().map(|task| task.service_name.as_str()).collect();
+                let cron_job =
+                    |task: &Task| set.cron_jobs.iter().find(|it| it.runs.contains(&task.service_name));
+                let names: std::collections::BTreeSet<&String> = tasks
+                    .iter()
+                    .map(|task| cron_job(task).map_or(&task.service_name, |it| &it.name))
+                    .collect();
                 let lines =
                     names.into_iter().map(|name| format!("{}\n", name.strip_prefix(&prefix).unwrap_or(name)));
                 cx.print(&lines.collect::<String>())
             }
             TasksCommand::Logs { services, options } => {
-                options.print_all(cx, &short_names::services(&mut client, &project, &services).await?).await
+                print_logs(cx, &short_names::select(&mut client, &project, &services).await?, &options).await
             }
             TasksCommand::Exec { no_tty, index, options, service, command, .. } => {
                 let service = short_names::services(&mut client, &project, &[service]).await?.concat();

@@ -41,7 +41,7 @@ impl Down {
         // The services may already have been removed.
         let names = match sets.into_iter().find(|set| set.owner == name) {
             Some(set) => {
-                let names = volumes::list_stack_volumes(&mut client, &name, &set.services).await?;
+                let names = volumes::list_stack_volumes(&mut client, &set).await?;
                 remove(cx, &mut client, &name, &self.wait).await?;
                 names
             }

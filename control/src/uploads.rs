@@ -11,9 +11,10 @@ pub fn spec_uploads(spec: &TaskSpec) -> impl Iterator<Item = (&str, &Upload)> {
     spec.mounts().filter_map(Mount::upload)
 }
 
-/// The uploads that services mount now.
+/// The uploads that services and cron jobs mount now.
 pub fn mounted_uploads(state: &State) -> impl Iterator<Item = (&str, &Upload)> {
-    state.services().flat_map(|service| spec_uploads(&service.spec.task))
+    let specs = state.services().map(|service| &service.spec).chain(state.cron_jobs().map(|cron| &cron.job));
+    specs.flat_map(|spec| spec_uploads(&spec.task))
 }
 
 /// The digests of the uploads that services mount, or would after a rollback.

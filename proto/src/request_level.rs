@@ -76,6 +76,8 @@ fn message_level(path: &str, message: &[u8]) -> Option<u32> {
             let renews = set.compose.is_some_and(|project| project.anonymous_generation != 0);
             let has_options = renews
                 || has_addresses
+                || !set.cron_jobs.is_empty()
+                || !set.backups.is_empty()
                 || !set.recreates.is_empty()
                 || set.ignores_dependencies
                 || set.prune && !set.keep.is_empty()
@@ -137,6 +139,16 @@ mod tests {
             required_level("/rswarm.v1.Control/RemoveService", &body(&request))
         };
         assert_eq!([removal(None), removal(Some(1))], [level::OLDEST, level::STOP_GRACE_REDUCTION]);
+    }
+
+    #[test]
+    fn a_stack_with_schedules_is_not_sent_to_a_daemon_that_would_drop_them() {
+        let (mut cron, mut backup) = (pb::DeclaredSet::default(), pb::DeclaredSet::default());
+        cron.cron_jobs.insert("report".into(), Default::default());
+        backup.backups.insert("data".into(), Default::default());
+        for set in [cron, backup] {
+            assert!(required_level("/rswarm.v1.Control/ApplySet", &body(&set)) > level::STACK_RELEASES);
+        }
     }
 
     #[test]

@@ -4,8 +4,7 @@
 use crate::content::list;
 use crate::{Client, Failure, IntoMessage, pb};
 use anyhow::Result;
-use rswarm_client::decode_all;
-use rswarm_control::model::{ContentKind, Mount, Service, Upload};
+use rswarm_control::model::{ContentKind, Mount, ServiceSpec, Upload};
 use rswarm_control::uploads;
 use rswarm_formats::files::{Declared, ExistingObjects, MOUNTED_FILE_LABEL, MountedPath};
 use rswarm_system::paths::PathSample;
@@ -24,7 +23,8 @@ pub(super) struct DeployedState {
     stack_name: String,
     /// Whether this deployment removes the stack's services that it does not declare.
     prunes_services: bool,
-    services: Vec<Service>,
+    /// Includes the templates of cron jobs.
+    services: Vec<ServiceSpec>,
 }
 
 impl DeployedState {
@@ -60,11 +60,11 @@ impl DeployedState {
             deployed.import_times.extend(imported_at.map(|at| (listed.name, at)));
         }
         let sets = client.control.list_sets(pb::ListSetsRequest::default()).await.into_message()?.sets;
-        if let Some(set) = sets.into_iter().find(|set| set.owner == stack && !set.services.is_empty()) {
-            deployed.services = decode_all(client.services(&set.services).await?.services)?;
+        if let Some(set) = sets.into_iter().find(|set| set.owner == stack) {
+            deployed.services = super::cron_jobs::all_specs(client, &set).await?;
         }
         let mut all: Vec<_> =
-            deployed.services.iter().flat_map(|service| uploads::spec_uploads(&service.spec.task)).collect();
+            deployed.services.iter().flat_map(|service| uploads::spec_uploads(&service.task)).collect();
         all.sort_by_key(|(_, upload)| upload.sequence);
         deployed.uploads =
             all.into_iter().map(|(volume, it)| ((volume.to_owned(), it.path.clone()), it.clone())).collect();
@@ -231,7 +231,7 @@ impl DeployedState {
     }
 
     fn mounts(&self) -> impl Iterator<Item = (&str, &Mount)> {
-        self.services.iter().flat_map(|it| it.spec.task.mounts().map(|mount| (it.spec.name.as_str(), mount)))
+        self.services.iter().flat_map(|it| it.task.mounts().map(|mount| (it.name.as_str(), mount)))
     }
 }
 

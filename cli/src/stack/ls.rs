@@ -15,6 +15,8 @@ pub const LISTING: ListFormat = ListFormat {
     columns: &[
         ("Name", "NAME"),
         ("Services", "SERVICES"),
+        ("CronJobs", "CRON JOBS"),
+        ("Backups", "BACKUPS"),
         ("Networks", "NETWORKS"),
         ("Secrets", "SECRETS"),
         ("Configs", "CONFIGS"),
@@ -42,7 +44,11 @@ fn render(mut sets: Vec<pb::SetSummary>, now_ms: u64, options: &ListOptions) -> 
     sets.retain(|set| filter::matches_any(&options.filters, "name", |name| set.owner.starts_with(name)));
     sets.sort_by(|a, b| natural_cmp(&a.owner, &b.owner));
     let rows: Vec<Struct> = sets.iter().map(|set| table_row(set, now_ms)).collect();
-    LISTING.print(&rows, "Name", options)
+    let table = match sets.iter().all(|set| set.cron_jobs.is_empty()) {
+        true => LISTING.table,
+        false => "{{.Name}}\t{{.Services}}\t{{.CronJobs}}\t{{.Release}}\t{{.Since}}\t{{.Origin}}",
+    };
+    ListFormat { table, ..LISTING }.print(&rows, "Name", options)
 }
 
 /// A stack deployed with the Docker CLI has no releases.
@@ -51,7 +57,9 @@ fn table_row(set: &pb::SetSummary, now_ms: u64) -> Struct {
     let of_last = |text: fn(&pb::Release) -> String| last.map(text).unwrap_or_default();
     Struct::new("stack")
         .with("Author", of_last(|release| release.author.clone()))
+        .with("Backups", set.backups.len().to_string())
         .with("Configs", set.configs.len().to_string())
+        .with("CronJobs", set.cron_jobs.len().to_string())
         .with("Name", &set.owner)
         .with("Networks", set.networks.len().to_string())
         .with("Origin", &set.origin)

@@ -5,6 +5,7 @@
 pub mod build;
 pub mod builtin;
 pub mod config;
+pub mod cron_jobs;
 pub mod deploy;
 mod deployed;
 pub mod history;

@@ -1,5 +1,6 @@
 //! `rswarm stack ps shop`, `rswarm stack services shop`, `rswarm stack logs -f shop`
 
+use super::cron_jobs;
 use crate::output::ListOptions;
 use crate::service::logs::LogOptions;
 use crate::service::ls;
@@ -41,8 +42,8 @@ impl Ps {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         self.options.check()?;
         let mut client = cx.client().await?;
-        let services = services(&mut client, &self.stack).await?;
-        let tasks = client.tasks(pb::ListTasksRequest { services, ..Default::default() }).await?;
+        let set = fetch_nonempty(&mut client, &self.stack).await?;
+        let tasks = cron_jobs::tasks(&mut client, &set).await?;
         print(cx, &mut client, tasks, self.options).await
     }
 }
@@ -51,26 +52,38 @@ impl Services {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         ls::check(&self.options)?;
         let mut client = cx.client().await?;
-        let services = services(&mut client, &self.stack).await?;
-        let response = client.services(&services).await?;
+        let set = fetch_nonempty(&mut client, &self.stack).await?;
+        // A request without names would match all services in the cluster.
+        let response = match set.services.is_empty() {
+            true => pb::ListServicesResponse::default(),
+            false => client.services(&set.services).await?,
+        };
+        cron_jobs::print_note(cx, &set, "`rswarm cron ls` shows the stack's cron jobs")?;
         ls::print(cx, &mut client, response, self.options).await
     }
 }
 
 impl Logs {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let services = services(&mut cx.client().await?, &self.stack).await?;
-        self.options.print_all(cx, &services).await
+        let set = fetch_nonempty(&mut cx.client().await?, &self.stack).await?;
+        print_logs(cx, &set, &self.options).await
     }
 }
 
-async fn services(client: &mut Client, stack: &str) -> Result<Vec<String>> {
-    let services = fetch_stack_summary(client, stack).await?.services;
-    // A request without names would match all services in the cluster.
-    if services.is_empty() {
+/// Prints the logs of a stack's services and runs.
+pub async fn print_logs(cx: &mut Context, set: &pb::SetSummary, options: &LogOptions) -> Result<()> {
+    if options.follow {
+        cron_jobs::print_note(cx, set, "later runs of these cron jobs are not followed")?;
+    }
+    options.print_all(cx, &cron_jobs::services_and_runs(set)).await
+}
+
+async fn fetch_nonempty(client: &mut Client, stack: &str) -> Result<pb::SetSummary> {
+    let set = fetch_stack_summary(client, stack).await?;
+    if set.services.is_empty() && set.cron_jobs.is_empty() {
         return Err(Failure::general(format!("the stack `{stack}` has no services")).into());
     }
-    Ok(services)
+    Ok(set)
 }
 
 /// A stack with its objects and releases.

@@ -40,7 +40,7 @@ pub struct DeployMode {
 
 /// The apply set that the files declare, without its secrets and configs.
 pub fn set(owner: &str, origin: String, declared: Declared, mode: DeployMode) -> DeclaredSet {
-    let Declared { services, networks, disabled, create_paths, .. } = declared;
+    let Declared { services, networks, disabled, create_paths, cron_jobs, backups, .. } = declared;
     let is_recreated = |name: &&String| {
         mode.force_recreate && (mode.selected_services.is_empty() || mode.selected_services.contains(*name))
     };
@@ -52,6 +52,8 @@ pub fn set(owner: &str, origin: String, declared: Declared, mode: DeployMode) ->
         contents: Vec::new(),
         recreates: services.keys().filter(is_recreated).cloned().collect(),
         services: services.into_values().map(service).collect(),
+        cron_jobs,
+        backups,
         prune: mode.prune,
         // Swarm treats services of inactive profiles as absent from the files.
         keep: if mode.compose_project.is_some() { disabled } else { BTreeSet::new() },

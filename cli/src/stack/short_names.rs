@@ -56,7 +56,19 @@ pub async fn first_running_task(client: &mut Client, service: &str) -> Result<St
 
 /// The project's deployed services with the given Compose keys, or all of its services if `keys` is empty.
 pub async fn services(client: &mut Client, project: &str, keys: &[String]) -> Result<Vec<String>> {
-    let deployed = fetch_stack_summary(client, project).await?.services;
+    let set = select(client, project, keys).await?;
+    if let Some(cron) = set.cron_jobs.first().filter(|_| !keys.is_empty() || set.services.is_empty()) {
+        let failure = Failure::general(format!("`{}` is a cron job, not a service", cron.name));
+        return Err(failure.with_help(format!("`rswarm cron run {}` starts a run", cron.name)).into());
+    }
+    Ok(set.services)
+}
+
+/// The project with only the services and cron jobs that have the given Compose keys, or with all if `keys` is empty.
+pub async fn select(client: &mut Client, project: &str, keys: &[String]) -> Result<pb::SetSummary> {
+    let mut set = fetch_stack_summary(client, project).await?;
+    let deployed: Vec<String> =
+        set.services.iter().chain(set.cron_jobs.iter().map(|it| &it.name)).cloned().collect();
     if keys.is_empty() && deployed.is_empty() {
         return Err(Failure::general(format!("the project `{project}` has no services")).into());
     }
@@ -65,7 +77,12 @@ pub async fn services(client: &mut Client, project: &str, keys: &[String]) -> Re
         let found = [&name, key].into_iter().find(|name| deployed.contains(name));
         Ok(found.ok_or_else(|| no_such_service(project, &name, deployed.iter()))?.clone())
     };
-    if keys.is_empty() { Ok(deployed.clone()) } else { keys.iter().map(find).collect() }
+    if !keys.is_empty() {
+        let names = keys.iter().map(find).collect::<Result<Vec<String>>>()?;
+        set.services.retain(|name| names.contains(name));
+        set.cron_jobs.retain(|cron| names.contains(&cron.name));
+    }
+    Ok(set)
 }
 
 /// Matches the start of `text` against the current project's service keys. Returns the key and the full service name.

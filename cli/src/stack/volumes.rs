@@ -3,8 +3,8 @@
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::Result;
 use pb::remove_set_volumes_response::{Kept, Removed};
-use rswarm_client::{Client, decode_all};
-use rswarm_control::model::{Mount, STACK_LABEL, Service};
+use rswarm_client::Client;
+use rswarm_control::model::{Mount, STACK_LABEL};
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
@@ -20,21 +20,13 @@ pub struct StackVolumes {
     pub external: Vec<String>,
 }
 
-/// Lists the stack's volumes that these services mount.
-pub async fn list_stack_volumes(
-    client: &mut Client,
-    stack: &str,
-    services: &[String],
-) -> Result<StackVolumes> {
-    // A request without names would match all services in the cluster.
-    if services.is_empty() {
-        return Ok(StackVolumes::default());
-    }
-    let services: Vec<Service> = decode_all(client.services(services).await?.services)?;
-    let containers = services.iter().flat_map(|service| &service.spec.task.containers);
+/// Lists the volumes that the stack's services and cron jobs mount.
+pub async fn list_stack_volumes(client: &mut Client, set: &pb::SetSummary) -> Result<StackVolumes> {
+    let specs = super::cron_jobs::all_specs(client, set).await?;
+    let containers = specs.iter().flat_map(|spec| &spec.task.containers);
     let mut names = StackVolumes::default();
     for mount in containers.flat_map(|container| &container.mounts) {
-        match (owned_volume_name(mount, stack), mount) {
+        match (owned_volume_name(mount, &set.owner), mount) {
             (Some(name), _) => names.owned.push(name.to_owned()),
             (None, Mount::Volume { source, .. }) => names.external.push(source.clone()),
             (None, _) => {}

@@ -1,6 +1,7 @@
 //! Validates an apply set without a cluster, by admitting it to an empty one.
 
 use super::{ClusterInit, DataPolicy, Rejection, Request, RequestResult, admit, init, set};
+use crate::backups::Destination;
 use crate::ids::PayloadId;
 use crate::level;
 use crate::model::{Availability, ContentKind, ContentSpec, DeclaredSet, Description, JoinTokens};
@@ -88,6 +89,18 @@ impl EmptyCluster {
             joined.address.take_if(|_| declared.is_none_or(|network| network.subnet.is_none()));
             if declared.is_none() && joined.network != crate::model::HOST_NETWORK {
                 set.networks.push(NetworkSpec::new(&joined.network));
+            }
+        }
+        // The nodes of a real cluster and the values of its secrets are unknown too.
+        for backup in set.backups.values_mut() {
+            if !set.contents.iter().any(|it| it.kind == ContentKind::Secret && it.name == backup.credentials)
+            {
+                backup.credentials.clear();
+                backup.destinations.clear();
+            }
+            backup.destinations.retain(|it| !matches!(it.parse(), Ok(Destination::Node(_))));
+            if backup.destinations.is_empty() {
+                backup.destinations.push("node:offline".into());
             }
         }
         set::apply(&self.0, &set, DataPolicy::Protect, NOW).map(drop)

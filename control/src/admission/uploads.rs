@@ -40,8 +40,9 @@ fn for_rollback(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
 pub(super) fn rollback_set(state: &State, mut set: DeclaredSet) -> DeclaredSet {
     for service in &mut set.services {
         service.spec = for_rollback(state, service.spec.clone());
-        let present =
-            state.service_by_name(&service.spec.name).into_iter().flat_map(|it| it.spec.task.mounts());
+        let template = state.cron_job(&service.spec.name).map(|it| &it.job);
+        let present = state.service_by_name(&service.spec.name).map(|it| &it.spec).or(template);
+        let present = present.into_iter().flat_map(|spec| spec.task.mounts());
         let is_kept = |inner: &&Mount| {
             let former = || service.spec.task.mounts();
             former().any(|outer| is_nested(outer, inner)) && former().all(|it| it.target() != inner.target())

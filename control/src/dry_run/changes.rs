@@ -2,7 +2,7 @@
 
 use super::compose_keys::{self, SettingEntry};
 use super::difference::Difference;
-use crate::model::{ContainerSpec, Network, RestartCondition, Service, ServiceSpec};
+use crate::model::{ContainerSpec, CronSpec, Declaration, Network, RestartCondition, ServiceSpec};
 use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,9 +47,11 @@ pub(super) fn object_changes(before: &State, after: &State, differences: &[Diffe
         by_object.entry(&difference.of).or_default().push(difference);
     }
     let change = |(object, differences): (&str, Vec<&Difference>)| {
-        let (kind, name) = object.split_once(' ').unwrap_or((object, ""));
+        let (kind, name) = object.rsplit_once(' ').unwrap_or((object, ""));
         let (action, values) = match kind {
             "service" => service_changes(before, after, name),
+            "cron job" => cron_job_changes(before, after, name),
+            "backup policy" => backup_changes(before, after, name),
             "network" => {
                 let [old, new] =
                     [before, after].map(|state| state.network_by_name(name).map(|it| network_entries(it)));
@@ -82,10 +84,8 @@ fn service_changes(before: &State, after: &State, name: &str) -> (ChangeKind, Op
         compose_keys::secret_values(old.iter().map(|old| old.desired_spec()).chain([new.desired_spec()]));
     let entries = |state, spec: &ServiceSpec| compose_keys::service_entries(state, spec, owner, &secrets);
     let Some(old) = old else {
-        let mut values = compare(&entries(after, &default_spec(new)), &entries(after, &new.spec));
-        values.retain(|value| value.action != ChangeKind::Remove);
-        values.iter_mut().for_each(|value| (value.action, value.before) = (ChangeKind::Add, String::new()));
-        return (ChangeKind::Add, Some(values));
+        let defaults = entries(after, &default_spec(name, new.declaration.as_ref()));
+        return (ChangeKind::Add, Some(additions(&defaults, &entries(after, &new.spec))));
     };
     (
         ChangeKind::Change,
@@ -93,10 +93,45 @@ fn service_changes(before: &State, after: &State, name: &str) -> (ChangeKind, Op
     )
 }
 
+fn cron_job_changes(before: &State, after: &State, name: &str) -> (ChangeKind, Option<Vec<ValueChange>>) {
+    let Some(new) = after.cron_job(name) else { return (ChangeKind::Remove, None) };
+    let old = before.cron_job(name);
+    let owner = new.declaration.as_ref().map_or("", |declaration| &declaration.owner);
+    let secrets = compose_keys::secret_values(old.iter().map(|old| &old.job).chain([&new.job]));
+    let entries = |state, job: &ServiceSpec, spec: &CronSpec| {
+        [compose_keys::service_entries(state, job, owner, &secrets), compose_keys::cron_entries(spec)]
+            .concat()
+    };
+    let requested = entries(after, &new.job, &new.spec);
+    let Some(old) = old else {
+        let defaults = entries(after, &default_spec(name, new.declaration.as_ref()), &CronSpec::default());
+        return (ChangeKind::Add, Some(additions(&defaults, &requested)));
+    };
+    (ChangeKind::Change, Some(compare(&entries(before, &old.job, &old.spec), &requested)))
+}
+
+fn backup_changes(before: &State, after: &State, volume: &str) -> (ChangeKind, Option<Vec<ValueChange>>) {
+    // A hook may repeat a password from the environment of its service.
+    let specs = before.services().chain(after.services()).map(|service| service.desired_spec());
+    let secrets =
+        compose_keys::secret_values(specs.filter(|spec| spec.task.volumes().any(|it| it == volume)));
+    let [old, new] = [before, after]
+        .map(|state| state.backup_policy(volume).map(|it| compose_keys::backup_entries(&it.spec, &secrets)));
+    (change_kind(old.is_some(), new.is_some()), new.map(|new| compare(&old.unwrap_or_default(), &new)))
+}
+
+/// The values of a new object that differ from the defaults.
+fn additions(defaults: &[SettingEntry], new: &[SettingEntry]) -> Vec<ValueChange> {
+    let mut values = compare(defaults, new);
+    values.retain(|value| value.action != ChangeKind::Remove);
+    values.iter_mut().for_each(|value| (value.action, value.before) = (ChangeKind::Add, String::new()));
+    values
+}
+
 /// The default spec of a service.
-fn default_spec(service: &Service) -> ServiceSpec {
-    let mut spec = ServiceSpec::new(&service.spec.name, 1, ContainerSpec::new(""));
-    if service.declaration.as_ref().is_some_and(|declaration| declaration.compose.is_some()) {
+fn default_spec(name: &str, declaration: Option<&Declaration>) -> ServiceSpec {
+    let mut spec = ServiceSpec::new(name, 1, ContainerSpec::new(""));
+    if declaration.is_some_and(|declaration| declaration.compose.is_some()) {
         let task = Arc::make_mut(&mut spec.task);
         task.restart.condition = RestartCondition::OnFailure;
         task.containers.iter_mut().for_each(|container| container.keeps_unhealthy = true);

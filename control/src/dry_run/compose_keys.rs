@@ -122,6 +122,54 @@ pub(super) fn service_entries(
     out.entries
 }
 
+/// The settings of `x-cron`.
+pub(super) fn cron_entries(spec: &CronSpec) -> Vec<SettingEntry> {
+    let CronSpec { schedule, overlap, catch_up, spread, keep_successful, keep_failed, at_most_once } = spec;
+    let mut out = EntryBuilder { entries: Vec::new(), secrets: &[] };
+    out.add_schedule("x-cron.", schedule);
+    out.set("x-cron.overlap", overlap);
+    out.add_duration("x-cron.catch_up", Some(*catch_up));
+    out.add_duration("x-cron.spread", Some(*spread));
+    out.set("x-cron.keep_successful", keep_successful);
+    out.set("x-cron.keep_failed", keep_failed);
+    out.set("x-cron.at_most_once", at_most_once);
+    out.entries
+}
+
+/// The settings of `x-backup`.
+pub(super) fn backup_entries(spec: &BackupSpec, secrets: &[&str]) -> Vec<SettingEntry> {
+    // Only the cluster's policy has images.
+    let BackupSpec {
+        schedule,
+        destinations,
+        credentials,
+        consistency,
+        freeze_max,
+        before,
+        after,
+        hook_timeout,
+        service,
+        retention,
+        images: _,
+    } = spec;
+    let mut out = EntryBuilder { entries: Vec::new(), secrets };
+    out.add_schedule("", schedule);
+    out.add_items("to", destinations);
+    out.add_optional("credentials", Some(credentials).filter(|it| !it.is_empty()));
+    out.set("consistency", consistency);
+    out.add_duration("max_freeze", Some(*freeze_max).filter(|it| !it.is_zero()));
+    out.command("before", before);
+    out.command("after", after);
+    out.add_duration("hook_timeout", Some(*hook_timeout).filter(|it| !it.is_zero()));
+    out.add_optional("service", Some(service).filter(|it| !it.is_empty()));
+    let Retention { last, hourly, daily, weekly, monthly, yearly } = retention.unwrap_or_default();
+    let keys = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
+    for (key, count) in keys.into_iter().zip([last, hourly, daily, weekly, monthly, yearly]) {
+        out.add_optional(&format!("keep.{key}"), (count > 0).then_some(count));
+    }
+    out.entries
+}
+
 struct EntryBuilder<'a> {
     entries: Vec<SettingEntry>,
     secrets: &'a [&'a str],
@@ -144,6 +192,11 @@ impl EntryBuilder<'_> {
         self.entries.extend(
             items.into_iter().map(|item| SettingEntry { is_item: true, ..SettingEntry::new(key, item) }),
         );
+    }
+
+    fn add_schedule(&mut self, prefix: &str, Schedule { expressions, timezone }: &Schedule) {
+        self.add_items(&format!("{prefix}schedule"), expressions);
+        self.add_optional(&format!("{prefix}timezone"), Some(timezone).filter(|it| !it.is_empty()));
     }
 
     /// Adds a value that may contain secrets.

@@ -7,6 +7,7 @@ mod compose_keys;
 mod contents;
 pub mod difference;
 mod new_names;
+mod scheduled;
 mod simulation;
 mod warnings;
 
@@ -203,6 +204,11 @@ fn comparable_spec(state: &State, id: ServiceId) -> Option<ServiceSpec> {
     state.service(id).map(|service| ServiceSpec { spelling: None, ..service.desired_spec().clone() })
 }
 
+/// Plans omit the runs of cron jobs, which come and go before a plan is applied.
+fn is_run(state: &State, id: ServiceId) -> bool {
+    state.service(id).is_some_and(|service| service.run_of.is_some())
+}
+
 /// The services whose spec or tasks were changed.
 fn affected_services(
     before: &State,
@@ -212,6 +218,7 @@ fn affected_services(
 ) -> Vec<ServiceId> {
     let mut ids: BTreeSet<ServiceId> = before.service_ids();
     ids.extend(after.service_ids());
+    ids.retain(|id| !is_run(before, *id) && !is_run(after, *id));
     let changed = |id: &ServiceId| comparable_spec(before, *id) != comparable_spec(requested, *id);
     let mut ids: Vec<ServiceId> = ids.into_iter().filter(|id| changed(id) || moved.contains(id)).collect();
     let name = |id: &ServiceId| {
@@ -222,11 +229,12 @@ fn affected_services(
     ids
 }
 
-/// The differences in the specs of services, networks, contents and nodes.
+/// The differences in the specs of all objects.
 fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
     let mut all = Vec::new();
     let mut services = before.service_ids();
     services.extend(requested.service_ids());
+    services.retain(|id| !is_run(before, *id));
     for id in services {
         let (old, new) = (comparable_spec(before, id), comparable_spec(requested, id));
         if old != new {
@@ -253,6 +261,7 @@ fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
         }
     }
     all.extend(contents::content_differences(before, requested));
+    all.extend(scheduled::differences(before, requested));
     for new in requested.nodes() {
         let Some(old) = before.node(new.id) else { continue };
         let desired = |node: &Node| (node.role, node.availability, node.labels.clone(), node.taints.clone());

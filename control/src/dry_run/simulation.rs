@@ -117,6 +117,9 @@ impl Simulation {
     /// Runs reconcile passes until nothing is left to do. Returns whether that point was reached.
     pub(super) fn run_to_completion(&mut self) -> bool {
         let end = self.started_at.after(SIMULATED_TIME_MAX);
+        if self.disable_schedules().is_err() {
+            return false;
+        }
         for _ in 0..RECONCILE_PASSES_MAX {
             if self.dependency_rounds > DEPENDENCY_ROUNDS_MAX {
                 self.unblock_services(|_, _| true);
@@ -139,6 +142,22 @@ impl Simulation {
             }
         }
         false
+    }
+
+    /// Keeps cron jobs and backups from starting as simulated time passes.
+    fn disable_schedules(&mut self) -> Result<(), StaleProposal> {
+        let cron_jobs = self
+            .state
+            .cron_jobs()
+            .filter(|it| !it.suspended)
+            .map(|it| Change::SuspendCronJob { name: it.name.clone(), suspended: true });
+        let backups = self.state.backup_policies().map(|it| Change::SetBackupPolicy {
+            volume: it.volume.clone(),
+            version: it.version,
+            policy: None,
+        });
+        let changes: Vec<Change> = cron_jobs.chain(backups).collect();
+        if changes.is_empty() { Ok(()) } else { self.commit(changes) }
     }
 
     /// Unblocks services that are waiting for dependencies. Returns whether there were any.

@@ -1,13 +1,13 @@
 //! Apply sets (objects that are declared together), and the releases that record them.
 
-use super::{ComposeProject, ContentKind, Labels, ReleaseOutcome, ServiceSpec, Subnet};
+use super::{BackupSpec, ComposeProject, ContentKind, CronSpec, Labels, ReleaseOutcome, ServiceSpec, Subnet};
 use crate::ids::PayloadId;
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 declare! {
-    /// Networks, secrets, configs and services that are declared together.
+    /// Networks, secrets, configs, services, cron jobs and backup policies that are declared together.
     #[derive(Clone, Debug, Default, PartialEq)]
     pub struct DeclaredSet [level 6] [wire DeclaredSet] {
         /// The name that groups the objects, such as a stack name.
@@ -30,6 +30,10 @@ declare! {
         pub ignores_dependencies: bool [level 7],
         /// Services whose tasks are replaced even if their specs are unchanged.
         pub recreates: BTreeSet<String> [level 7],
+        /// The cron jobs by name. The entry of `services` with that name is the template of the runs.
+        pub cron_jobs: BTreeMap<String, CronSpec> [level 7],
+        /// The backup policies by volume.
+        pub backups: BTreeMap<String, BackupSpec> [level 7],
     }
 }
 

@@ -54,7 +54,9 @@ fn assess_release(state: &State, release: &Release, now: Timestamp) -> ReleaseAs
     let awaited =
         AwaitedChange { version: release.index, started_at: release.at, ..AwaitedChange::default() };
     let (mut is_open, mut next, mut superseded) = (false, None, None);
-    for name in specs().map(|spec| &spec.name).filter(|name| !release.unnamed.contains(*name)) {
+    let is_rolled_out =
+        |name: &&String| !release.unnamed.contains(*name) && !release.set.cron_jobs.contains_key(*name);
+    for name in specs().map(|spec| &spec.name).filter(is_rolled_out) {
         let status = state.service_by_name(name).and_then(|service| {
             isolated_status(state, service, awaited, service.may_complete() && completing.contains(name), now)
         });

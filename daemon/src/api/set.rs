@@ -9,7 +9,7 @@ use rswarm_control::admission::{
     DeclaredSet, OwnedObjects, Request as AdmissionRequest, find_release, object_outcomes, objects_by_owner,
     set_warnings,
 };
-use rswarm_control::model::{ContentKind, DeclaredService, Release};
+use rswarm_control::model::{ContentKind, CronJob, DeclaredService, Release};
 use rswarm_control::rollout::RequestCommit;
 use rswarm_control::state::State;
 use rswarm_control::{service_warnings, uploads, volumes};
@@ -98,7 +98,7 @@ impl Control {
     ) -> Result<ResolvedImages, Status> {
         let pinned = set.services.iter_mut().map(|service| async move {
             let name = service.spec.name.clone();
-            let before = state.service_by_name(&name).map(|before| before.desired_spec());
+            let before = OwnedObjects::declared_spec(state, &name);
             let resolved = self.pin_digests(origin_node, &mut service.spec, before).await;
             let mut resolved = resolved.map_err(|status| {
                 Status::new(status.code(), format!("service {name}: {}", status.message()))
@@ -139,7 +139,7 @@ pub(super) fn apply_set_response(
     let is_unchanged = |name: &String| release.is_some_and(|release| release.unnamed.contains(name));
     let outcomes = object_outcomes(before, after, set)
         .into_iter()
-        .filter(|it| it.kind != "service" || !is_unchanged(&it.name));
+        .filter(|it| !matches!(it.kind, "service" | "cron job") || !is_unchanged(&it.name));
     let (owner, release) = (set.owner.clone(), release.map_or(0, |release| release.number));
     let mut response = pb::ApplySetResponse { owner, release, ..Default::default() };
     for outcome in outcomes {
@@ -186,7 +186,17 @@ fn summarize_set(state: &State, owner: String, owned: &OwnedObjects) -> pb::SetS
         networks: sorted(owned.networks.iter().map(|network| network.name.clone())),
         secrets: contents(ContentKind::Secret),
         configs: contents(ContentKind::Config),
+        cron_jobs: owned.cron_jobs.iter().map(|cron| summarize_cron_job(state, cron)).collect(),
+        backups: owned.backups.iter().map(|policy| policy.volume.clone()).collect(),
         releases: releases.iter().map(|release| encode_release(release)).collect(),
+    }
+}
+
+fn summarize_cron_job(state: &State, cron: &CronJob) -> pb::set_summary::CronJob {
+    let runs = cron.history.iter().filter_map(|run| state.service(run.service?));
+    pb::set_summary::CronJob {
+        name: cron.name.clone(),
+        runs: runs.map(|run| run.spec.name.clone()).collect(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reuses the image digests of a stack's services, for requests that do not re-resolve every name.
 
-use rswarm_control::admission::DeclaredSet;
+use rswarm_control::admission::{DeclaredSet, OwnedObjects};
 use rswarm_control::model::ServiceSpec;
 use rswarm_control::state::State;
 use rswarm_proto::v1::declared_set::ResolveImage;
@@ -11,8 +11,8 @@ use std::sync::Arc;
 pub(super) fn keep_existing_digests(state: &State, set: &mut DeclaredSet, resolve: ResolveImage) -> bool {
     if resolve != ResolveImage::Unspecified {
         for declared in &mut set.services {
-            if let Some(service) = state.service_by_name(&declared.spec.name) {
-                keep_digests(&mut declared.spec, service.desired_spec());
+            if let Some(before) = OwnedObjects::declared_spec(state, &declared.spec.name) {
+                keep_digests(&mut declared.spec, before);
             }
         }
     }

@@ -6,7 +6,7 @@ use crate::draft::{ContentDraft, ServiceDraft};
 use crate::note::FieldPath;
 use build::Build;
 use rswarm_control::admission::NetworkSpec;
-use rswarm_control::model::Mount;
+use rswarm_control::model::{BackupSpec, CronSpec, Mount};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -92,6 +92,10 @@ pub struct Declared {
     pub name: Option<String>,
     /// The services, by name.
     pub services: BTreeMap<String, ServiceDraft>,
+    /// The cron jobs, by name. The entry of `services` with that name is the template of the runs.
+    pub cron_jobs: BTreeMap<String, CronSpec>,
+    /// The backup policies, by volume.
+    pub backups: BTreeMap<String, BackupSpec>,
     /// The names of the services that are defined but currently disabled.
     pub disabled: BTreeSet<String>,
     /// The `build` sections by service name, including those of disabled and rejected services.
@@ -125,8 +129,16 @@ impl Declared {
             next.extend(service.spec.depends_on.keys().filter(|_| has_dependencies).cloned());
             self.services.insert(name, service);
         }
+        self.cron_jobs.retain(|name, _| self.services.contains_key(name));
+        self.backups.retain(|volume, _| {
+            let mounts = |service: &ServiceDraft| service.spec.task.volumes().any(|name| name == volume);
+            self.services.values().any(mounts) || !others.values().any(mounts)
+        });
         self.disabled.extend(others.into_keys());
         let mut used = BTreeSet::new();
+        for (volume, backup) in &self.backups {
+            used.extend([("volume", volume.as_str()), ("secret", backup.credentials.as_str())]);
+        }
         for ServiceDraft { spec, networks, .. } in self.services.values() {
             used.extend(networks.iter().map(|joined| ("network", joined.network.as_str())));
             let files = spec.task.containers.iter().flat_map(|container| container.options.content_files());

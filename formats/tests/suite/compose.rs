@@ -38,7 +38,7 @@ fn options() -> Options {
 }
 
 /// Reads a project as the stack `shop`.
-fn declared(project: &str) -> Declared {
+pub fn declared(project: &str) -> Declared {
     let (mut files, options) = (files(project), options());
     for _ in 0..9 {
         let needs = match read(&files, &options) {
@@ -55,7 +55,7 @@ fn declared(project: &str) -> Declared {
     panic!("the same files are asked for again and again");
 }
 
-fn with(line: &str) -> Declared {
+pub fn with(line: &str) -> Declared {
     declared(&project(line))
 }
 
@@ -68,7 +68,7 @@ fn project(line: &str) -> String {
     )
 }
 
-fn diagnostics(declared: &Declared, outcome: Outcome) -> Vec<String> {
+pub fn diagnostics(declared: &Declared, outcome: Outcome) -> Vec<String> {
     let diagnostics = declared.diagnostics.iter().filter(|warning| warning.outcome == outcome);
     diagnostics.map(ToString::to_string).collect()
 }
@@ -368,8 +368,17 @@ fn a_merged_file_declares_the_same() {
 #[test]
 fn every_applied_key_is_tested() {
     // These have tests of their own, or are read by the loader.
-    let others =
-        ["build", "container_name", "extends", "image", "links", "network_mode", "networks", "profiles"];
+    let others = [
+        "build",
+        "container_name",
+        "extends",
+        "image",
+        "links",
+        "network_mode",
+        "networks",
+        "profiles",
+        "x-cron",
+    ];
     let lines = CONTAINER.iter().chain(SERVICE).map(|(line, _)| line.split(':').next().unwrap_or_default());
     let tested: BTreeSet<&str> = lines.chain(others).collect();
     for key in keys().iter().filter(|key| key.outcome == Outcome::Applied) {
@@ -733,6 +742,12 @@ fn no_shape_of_a_value_panics() {
             let project = match key.path.split('.').next() {
                 Some("services") if key.path.contains(".deploy.") => {
                     format!("services:\n  a:\n    image: b\n    deploy:\n      {name}: {shape}\n")
+                }
+                Some("services") if key.path.contains(".x-cron.") => {
+                    format!("services:\n  a:\n    image: b\n    x-cron:\n      {name}: {shape}\n")
+                }
+                Some("volumes") if key.path.contains(".x-backup.") => {
+                    format!("volumes:\n  a:\n    x-backup:\n      {name}: {shape}\n")
                 }
                 Some("services") if key.path.contains(".build.") => {
                     format!("services:\n  a:\n    build:\n      {name}: {shape}\n")

@@ -4,6 +4,7 @@ mod compose;
 mod compose_build;
 mod compose_load;
 mod compose_paths;
+mod compose_schedules;
 mod manual_keys;
 mod round_trip;
 mod short_forms;

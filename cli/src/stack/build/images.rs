@@ -1,6 +1,7 @@
 //! Finds the images of earlier builds. Resolving their names instead would undo a deployment with `--build`, because a
 //! registry's tag takes precedence over a node's.
 
+use crate::stack::cron_jobs;
 use crate::{Client, IntoMessage, pb};
 use anyhow::Result;
 use rswarm_client::decode_all;
@@ -62,16 +63,22 @@ impl BuiltImage {
 impl DeployedImages {
     pub(super) async fn fetch(client: &mut Client, stack: &str) -> Result<Self> {
         let sets = client.control.list_sets(pb::ListSetsRequest::default()).await.into_message()?.sets;
-        let services: Vec<Service> =
-            match sets.iter().find(|set| set.owner == stack && !set.services.is_empty()) {
-                Some(set) => decode_all(client.services(&set.services).await?.services)?,
-                None => Vec::new(),
-            };
+        let set = sets.into_iter().find(|set| set.owner == stack).unwrap_or_default();
+        let services: Vec<Service> = match set.services.is_empty() {
+            false => decode_all(client.services(&set.services).await?.services)?,
+            true => Vec::new(),
+        };
         let built = |service: &Service| {
             let spec = service.desired_spec();
             Some((spec.name.clone(), (BuiltImage::from_spec(spec)?, service.meta.updated_at)))
         };
-        let by_service = services.iter().filter_map(built).collect();
+        let mut by_service: BTreeMap<_, _> = services.iter().filter_map(built).collect();
+        for spec in cron_jobs::templates(client, &set).await? {
+            let object = format!("cron job {}", spec.name);
+            let release = set.releases.iter().rfind(|it| it.changes.contains_key(&object));
+            let updated_at = Timestamp(release.or(set.releases.first()).map_or(0, |it| it.at_ms));
+            by_service.extend(BuiltImage::from_spec(&spec).map(|image| (spec.name, (image, updated_at))));
+        }
         Ok(Self { node: client.brief_status().await?.node_id, by_service })
     }
 

@@ -20,7 +20,7 @@ pub(super) fn apply_defaults(
         return;
     }
     let task = Arc::make_mut(&mut spec.task);
-    if !fields.contains("restart") {
+    if !fields.contains("restart") && !set.cron_jobs.contains_key(&spec.name) {
         task.restart.condition = RestartCondition::OnFailure;
     }
     if !fields.contains("on-unhealthy") && support::supports_compose(state) {

@@ -1,6 +1,6 @@
 //! The service fields that an apply set may declare or leave unchanged.
 
-use crate::model::{Service, ServiceSpec};
+use crate::model::{Declaration, Service, ServiceSpec};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -105,15 +105,25 @@ pub(super) fn three_way_merge(
     service: &Service,
     owner: &str,
 ) -> ServiceSpec {
-    let last = service.declaration.as_ref().filter(|last| last.is_owned_by(owner)).map(|last| &last.fields);
     let mut spec = spec.clone();
-    for (name, take) in FIELDS {
-        if !declared.contains(*name) && !last.is_some_and(|last| last.contains(*name)) {
-            take(service.desired_spec(), &mut spec);
-        }
-    }
+    let last = service.declaration.as_ref().filter(|last| last.is_owned_by(owner));
+    keep_undeclared(&mut spec, declared, service.desired_spec(), last);
     // The force-update counter is not declarative: a different value would replace all tasks.
     Arc::make_mut(&mut spec.task).force = service.spec.task.force;
     spec.spelling.clone_from(&service.spec.spelling);
     spec
+}
+
+/// Copies the fields from `current` that neither `declared` nor the `last` declaration names.
+pub(super) fn keep_undeclared(
+    spec: &mut ServiceSpec,
+    declared: &BTreeSet<String>,
+    current: &ServiceSpec,
+    last: Option<&Declaration>,
+) {
+    for (name, take) in FIELDS {
+        if !declared.contains(*name) && !last.is_some_and(|last| last.fields.contains(*name)) {
+            take(current, spec);
+        }
+    }
 }

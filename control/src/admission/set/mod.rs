@@ -6,11 +6,13 @@
 
 mod compose;
 mod created_paths;
+mod declaration;
 mod fields;
 mod gate;
 mod owned;
 mod release;
 mod result;
+mod scheduled;
 mod step;
 #[cfg(test)]
 mod tests;
@@ -93,11 +95,7 @@ fn plan_release(
     gating: DependencyGating,
     now: Timestamp,
 ) -> AdmissionResult {
-    let owned = if set.prune {
-        OwnedObjects::for_owner(state, &set.owner).only_declared().without_services(&set.keep)
-    } else {
-        OwnedObjects::default()
-    };
+    let owned = OwnedObjects::removable_by(state, set);
     let (changes, ungated) = plan_changes(state, set, &owned, now)?;
     let (mut changes, after) = gate::apply(state, ungated, set, changes, gating, now)?;
     // If the set changes a service's dependencies but omits the service, its pending update is obsolete. Cancel it.
@@ -183,7 +181,7 @@ fn check(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {
     if set.origin.len() > ORIGIN_BYTES_MAX {
         return validate::invalid(format!("origin: must not exceed {ORIGIN_BYTES_MAX} bytes"));
     }
-    let count = set.networks.len() + set.contents.len() + set.services.len();
+    let count = set.networks.len() + set.contents.len() + set.services.len() + set.backups.len();
     if count > OBJECTS_MAX {
         return validate::invalid(format!("the stack has too many objects: {count} (maximum {OBJECTS_MAX})"));
     }
@@ -205,5 +203,21 @@ fn check(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {
             ));
         }
     }
+    check_cron_jobs(set)?;
     super::dependencies::check_set(state, set)
+}
+
+fn check_cron_jobs(set: &DeclaredSet) -> Result<(), Rejection> {
+    let specs = || set.services.iter().map(|service| &service.spec);
+    for name in set.cron_jobs.keys() {
+        validate::name("cron job", name)?;
+        if specs().all(|spec| spec.name != *name) {
+            return validate::invalid(format!("cron job {name} has no template among the services"));
+        }
+        if let Some(dependent) = specs().find(|spec| spec.depends_on.contains_key(name)) {
+            let dependent = sanitize_for_display(&dependent.name);
+            return validate::invalid(format!("{dependent} cannot depend on {name}, which is a cron job"));
+        }
+    }
+    Ok(())
 }

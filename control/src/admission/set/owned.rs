@@ -1,6 +1,9 @@
 //! The objects that belong to each owner.
 
-use crate::model::{Content, Declaration, Labels, Network, STACK_LABEL, Service};
+use crate::model::{
+    BackupPolicy, Content, ContentKind, CronJob, Declaration, DeclaredSet, Labels, Network, STACK_LABEL,
+    Service, ServiceSpec,
+};
 use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,19 +11,23 @@ use std::sync::Arc;
 /// The objects of one owner.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct OwnedObjects {
-    /// The services, by id.
+    /// The services, by id, excluding the runs of cron jobs.
     pub services: Vec<Arc<Service>>,
     /// The networks, by id, excluding those that will be removed once their last task stops.
     pub networks: Vec<Arc<Network>>,
     /// The secrets and configs, by id.
     pub contents: Vec<Arc<Content>>,
+    /// The cron jobs, by name.
+    pub cron_jobs: Vec<Arc<CronJob>>,
+    /// The backup policies, by volume.
+    pub backups: Vec<Arc<BackupPolicy>>,
 }
 
 /// The objects of all owners. As in the Docker CLI, an object that no apply set declares belongs to the stack named
 /// in its label.
 pub fn objects_by_owner(state: &State) -> BTreeMap<String, OwnedObjects> {
     let mut owners = BTreeMap::<String, OwnedObjects>::new();
-    for service in state.services() {
+    for service in state.services().filter(|service| service.run_of.is_none()) {
         if let Some(owner) = resolve_owner(service.declaration.as_ref(), &service.spec.labels) {
             owners.entry(owner.to_owned()).or_default().services.push(service.clone());
         }
@@ -35,35 +42,84 @@ pub fn objects_by_owner(state: &State) -> BTreeMap<String, OwnedObjects> {
             owners.entry(owner.to_owned()).or_default().contents.push(content.clone());
         }
     }
+    for cron in state.cron_jobs() {
+        if let Some(owner) = resolve_owner(cron.declaration.as_ref(), &cron.job.labels) {
+            owners.entry(owner.to_owned()).or_default().cron_jobs.push(cron.clone());
+        }
+    }
+    for policy in state.backup_policies() {
+        if let Some(declaration) = &policy.declaration {
+            owners.entry(declaration.owner.clone()).or_default().backups.push(policy.clone());
+        }
+    }
     owners
 }
 
 impl OwnedObjects {
+    /// The desired spec of the service with this name, or the template of the cron job.
+    pub fn declared_spec<'a>(state: &'a State, name: &str) -> Option<&'a ServiceSpec> {
+        state
+            .service_by_name(name)
+            .map(|it| it.desired_spec())
+            .or_else(|| state.cron_job(name).map(|it| &it.job))
+    }
+
     pub(super) fn for_owner(state: &State, owner: &str) -> Self {
         objects_by_owner(state).remove(owner).unwrap_or_default()
+    }
+
+    /// The objects that `set` removes unless it declares them. Even without pruning, a cron job replaces the service of
+    /// its name and vice versa, and a volume that the set mounts loses a policy that is no longer declared.
+    pub(super) fn removable_by(state: &State, set: &DeclaredSet) -> Self {
+        let specs = || set.services.iter().map(|service| &service.spec);
+        let mut others = Self::for_owner(state, &set.owner);
+        let services: Vec<_> =
+            others.services.extract_if(.., |it| set.cron_jobs.contains_key(&it.spec.name)).collect();
+        let cron_jobs: Vec<_> =
+            others.cron_jobs.extract_if(.., |it| specs().any(|spec| spec.name == it.name)).collect();
+        let backups: Vec<_> =
+            others.backups.extract_if(.., |it| specs().any(|spec| mounts(spec, &it.volume))).collect();
+        let mut removable =
+            if set.prune { others.only_declared().without_services(&set.keep) } else { Self::default() };
+        removable.services.extend(services);
+        removable.cron_jobs.extend(cron_jobs);
+        removable.backups.extend(backups);
+        removable
     }
 
     /// Keeps only the objects that an apply set has declared.
     pub(super) fn only_declared(mut self) -> Self {
         self.services.retain(|service| service.declaration.is_some());
+        self.cron_jobs.retain(|cron| cron.declaration.is_some());
         self.networks.retain(|network| network.declaration.is_some());
         self.contents.retain(|content| content.declaration.is_some());
         self
     }
 
-    /// Excludes these services and the objects that they use.
+    /// Excludes these services or cron jobs, and the objects that they use.
     pub(super) fn without_services(mut self, names: &BTreeSet<String>) -> Self {
         let retained: Vec<_> =
             self.services.extract_if(.., |service| names.contains(&service.spec.name)).collect();
-        let specs = || retained.iter().flat_map(|service| [&service.spec, service.desired_spec()]);
+        let cron_jobs: Vec<_> = self.cron_jobs.extract_if(.., |cron| names.contains(&cron.name)).collect();
+        let specs = || {
+            let of_services = retained.iter().flat_map(|service| [&service.spec, service.desired_spec()]);
+            of_services.chain(cron_jobs.iter().map(|cron| &cron.job))
+        };
+        for policy in self.backups.extract_if(.., |it| specs().any(|spec| mounts(spec, &it.volume))) {
+            self.contents.retain(|it| it.kind != ContentKind::Secret || it.name != policy.spec.credentials);
+        }
         self.networks.retain(|network| !specs().any(|spec| spec.task.networks.contains(&network.id)));
         self.contents.retain(|content| !specs().any(|spec| spec.uses_content(content.id)));
         self
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.services.is_empty() && self.networks.is_empty() && self.contents.is_empty()
+        *self == Self::default()
     }
+}
+
+fn mounts(spec: &ServiceSpec, volume: &str) -> bool {
+    spec.task.volumes().any(|name| name == volume)
 }
 
 /// The owner of an object with this declaration and these labels.

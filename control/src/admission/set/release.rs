@@ -77,9 +77,9 @@ pub(super) fn record(
         set.contents.iter().map(|content| (content.kind, content.name.clone())).collect();
     for service in &mut set.services {
         pin_versions(after, &contents, &mut service.spec);
-        if let Some(applied) = after.service_by_name(&service.spec.name) {
+        if let Some(applied) = OwnedObjects::declared_spec(after, &service.spec.name) {
             // Store the values now in effect, for rollbacks to this release. This cannot fail: the set was admitted.
-            let _ = hidden::restore_redacted(&mut service.spec, Some(applied.desired_spec()));
+            let _ = hidden::restore_redacted(&mut service.spec, Some(applied));
         }
     }
     let number = last.map_or(0, |last| last.number) + 1;
@@ -97,14 +97,22 @@ fn add_omitted_objects(set: &mut DeclaredSet, last: &DeclaredSet, after: &State)
     let mut owned = OwnedObjects::for_owner(after, &set.owner);
     let named: BTreeSet<&String> = set.services.iter().map(|service| &service.spec.name).collect();
     owned.services.retain(|existing| !named.contains(&existing.spec.name));
+    owned.cron_jobs.retain(|existing| !named.contains(&existing.name));
     owned.networks.retain(|existing| !set.networks.iter().any(|named| named.name == existing.name));
     owned.contents.retain(|existing| {
         !set.contents.iter().any(|named| (named.kind, &named.name) == (existing.kind, &existing.name))
     });
     let services = last.services.iter();
-    let services = services
-        .filter(|previous| owned.services.iter().any(|existing| existing.spec.name == previous.spec.name));
+    let is_cron_job = |name: &String| owned.cron_jobs.iter().any(|existing| existing.name == *name);
+    let services = services.filter(|previous| match last.cron_jobs.contains_key(&previous.spec.name) {
+        true => is_cron_job(&previous.spec.name),
+        false => owned.services.iter().any(|existing| existing.spec.name == previous.spec.name),
+    });
     set.services.extend(services.cloned());
+    set.cron_jobs.extend(last.cron_jobs.clone().into_iter().filter(|(name, _)| is_cron_job(name)));
+    for (volume, spec) in owned.backups.iter().filter_map(|it| last.backups.get_key_value(&it.volume)) {
+        set.backups.entry(volume.clone()).or_insert_with(|| spec.clone());
+    }
     let networks = last.networks.iter();
     let networks =
         networks.filter(|previous| owned.networks.iter().any(|existing| existing.name == previous.name));
@@ -123,7 +131,11 @@ fn add_omitted_objects(set: &mut DeclaredSet, last: &DeclaredSet, after: &State)
 fn replace_failed(unnamed: &mut [DeclaredService], state: &State, last: &Release) {
     let Ok(good) = find_release(state, &last.set.owner, None) else { return };
     let has_failed = matches!(last.outcome, Some(ReleaseOutcome::Failed | ReleaseOutcome::RolledBack));
-    for service in unnamed.iter_mut().filter(|it| has_changed(last, &it.spec.name)) {
+    let is_service =
+        |name: &str| !last.set.cron_jobs.contains_key(name) && !good.set.cron_jobs.contains_key(name);
+    for service in
+        unnamed.iter_mut().filter(|it| is_service(&it.spec.name) && has_changed(last, &it.spec.name))
+    {
         let is_pending = state.service_by_name(&service.spec.name).is_some_and(|it| it.pending.is_some());
         let earlier = good.set.services.iter().find(|it| it.spec.name == service.spec.name);
         if let Some(earlier) = earlier.filter(|_| has_failed || is_pending) {
@@ -133,7 +145,7 @@ fn replace_failed(unnamed: &mut [DeclaredService], state: &State, last: &Release
 }
 
 fn has_changed(release: &Release, service: &str) -> bool {
-    release.changes.contains_key(&format!("service {service}"))
+    ["service", "cron job"].iter().any(|kind| release.changes.contains_key(&format!("{kind} {service}")))
 }
 
 /// Builds the apply set for a rollback to `former`. Anything that no later release changed is left as it is: services
@@ -142,11 +154,13 @@ pub(super) fn for_rollback(state: &State, former: &Release) -> DeclaredSet {
     let releases = state.releases_of(&former.set.owner);
     let later = || releases.iter().filter(|release| release.number > former.number);
     let is_untouched = |name: &&String| {
-        state.service_by_name(name).is_some() && !later().any(|release| has_changed(release, name))
+        OwnedObjects::declared_spec(state, name).is_some()
+            && !later().any(|release| has_changed(release, name))
     };
     let keep: BTreeSet<String> = former.unnamed.iter().filter(is_untouched).cloned().collect();
     let mut set = DeclaredSet { prune: true, ..former.set.clone() };
     set.services.retain(|service| !keep.contains(&service.spec.name));
+    set.cron_jobs.retain(|name, _| !keep.contains(name));
     let since = &releases[releases.partition_point(|release| release.number < former.number)..];
     for content in &mut set.contents {
         // Repeating the last release's value is a no-op, which preserves the manual update.

@@ -24,11 +24,11 @@ named_enum! {
 /// The result for one object of a set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectOutcome {
-    /// `network`, `service`, `secret` or `config`.
+    /// `network`, `service`, `secret`, `config`, `cron job` or `backup policy`.
     pub kind: &'static str,
     /// The object's name.
     pub name: String,
-    /// The object's id.
+    /// The object's id; empty for the kinds that have none.
     pub id: String,
     /// What happened to the object.
     pub change: Done,
@@ -92,10 +92,47 @@ pub fn object_outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<
     networks
         .chain(contents)
         .chain(services)
+        .chain(scheduled_outcomes(before, after, set, &owned))
         .chain(gone_services)
         .chain(gone_contents)
         .chain(gone_networks)
         .collect()
+}
+
+/// The results for cron jobs and backup policies. Their runs change them too, so only their settings are compared.
+fn scheduled_outcomes(
+    before: &State,
+    after: &State,
+    set: &DeclaredSet,
+    owned: &OwnedObjects,
+) -> Vec<ObjectOutcome> {
+    fn compare<T: PartialEq>(versions: [Option<T>; 2]) -> Option<Done> {
+        match versions {
+            [None, new] => new.map(|_| Done::Created),
+            [Some(_), None] => Some(Done::Removed),
+            [old, new] => Some(if old == new { Done::Unchanged } else { Done::Updated }),
+        }
+    }
+    let (states, mut outcomes) = ([before, after], Vec::new());
+    let gone = owned.cron_jobs.iter().filter(|it| after.cron_job(&it.name).is_none());
+    for name in set.cron_jobs.keys().chain(gone.clone().map(|it| &it.name)) {
+        let done = compare(states.map(|state| {
+            state.cron_job(name).map(|it| (&it.spec, &it.job, it.declaration.as_ref().map(|it| &it.fields)))
+        }));
+        outcomes.extend(done.map(|done| ObjectOutcome::new("cron job", name, "", done)));
+    }
+    // Clients wait until the tasks of removed services have stopped.
+    let runs = gone.flat_map(|it| &it.history).filter_map(|run| before.service(run.service?));
+    let active = runs.filter(|run| before.tasks_of(run.id).any(|task| task.is_live()));
+    outcomes.extend(active.map(|run| ObjectOutcome::new("service", &run.spec.name, run.id, Done::Removed)));
+    let gone = owned.backups.iter().map(|it| &it.volume).filter(|it| after.backup_policy(it).is_none());
+    for volume in set.backups.keys().chain(gone) {
+        let done = compare(
+            states.map(|state| state.backup_policy(volume).map(|it| (&it.spec, it.declaration.is_some()))),
+        );
+        outcomes.extend(done.map(|done| ObjectOutcome::new("backup policy", volume, "", done)));
+    }
+    outcomes
 }
 
 fn declared_fields(service: &Service) -> Option<&BTreeSet<String>> {

@@ -1,14 +1,15 @@
 //! Admits a single object of an apply set.
 
-use super::super::{Rejection, RequestResult, attachment, content, network, service, uploads, validate};
+use super::super::{
+    Rejection, RequestResult, attachment, backup, content, cron, network, service, uploads, validate,
+};
+use super::declaration::{check_ownership, compose_project, new_declaration, renews_anonymous_volumes};
 use super::fields::three_way_merge;
 use super::owned::resolve_owner;
-use super::{OwnedObjects, compose};
+use super::{OwnedObjects, compose, scheduled};
 use crate::allocator;
 use crate::ids::{ContentId, NetworkId, ServiceId};
-use crate::model::{
-    ComposeProject, Condition, Endpoint, Mount, Release, Service, ServiceSpec, dependency_order,
-};
+use crate::model::{BackupSpec, Condition, CronSpec, Endpoint, Release, ServiceSpec, dependency_order};
 use crate::model::{ContentSpec, Declaration, DeclaredService, DeclaredSet, Network, NetworkSpec};
 use crate::state::{Change, Object, State};
 use crate::time::Timestamp;
@@ -47,12 +48,20 @@ impl<'a> ApplyContext<'a> {
 pub(super) enum ApplyStep<'a> {
     /// Remove a service that the set no longer names.
     RemoveService(ServiceId),
+    /// Remove a cron job that the set no longer names, with its runs.
+    RemoveCronJob(&'a str),
+    /// Remove a volume's backup policy. Its snapshots stay.
+    RemoveBackup(&'a str),
     /// Create or change a network.
     Network(&'a NetworkSpec),
     /// Create or change a secret or a config.
     Content(&'a ContentSpec),
     /// Create or change a service.
     Service(&'a DeclaredService),
+    /// Create or change a cron job.
+    CronJob(&'a DeclaredService, &'a CronSpec),
+    /// Create or change a volume's backup policy.
+    Backup(&'a str, &'a BackupSpec),
     /// Remove a secret or a config that the set no longer names.
     RemoveContent(ContentId),
     /// Remove a network that the set no longer names, once nothing uses it.
@@ -61,16 +70,27 @@ pub(super) enum ApplyStep<'a> {
 
 /// All steps in their default order: removed services release names and ports first, and networks are created before
 /// services join them. Objects in `owned` that the set does not name are removed.
-pub(super) fn ordered_steps<'a>(set: &'a DeclaredSet, owned: &OwnedObjects) -> Vec<ApplyStep<'a>> {
+pub(super) fn ordered_steps<'a>(set: &'a DeclaredSet, owned: &'a OwnedObjects) -> Vec<ApplyStep<'a>> {
     let mut steps = Vec::new();
-    let named: BTreeSet<&str> = set.services.iter().map(|service| service.spec.name.as_str()).collect();
+    let gone = owned.backups.iter().filter(|policy| !set.backups.contains_key(&policy.volume));
+    steps.extend(gone.map(|policy| ApplyStep::RemoveBackup(&policy.volume)));
+    let gone = owned.cron_jobs.iter().filter(|cron| !set.cron_jobs.contains_key(&cron.name));
+    steps.extend(gone.map(|cron| ApplyStep::RemoveCronJob(&cron.name)));
+    let named = set.services.iter().map(|service| service.spec.name.as_str());
+    let named: BTreeSet<&str> = named.filter(|name| !set.cron_jobs.contains_key(*name)).collect();
     let gone = owned.services.iter().filter(|service| !named.contains(service.spec.name.as_str()));
     steps.extend(gone.map(|service| ApplyStep::RemoveService(service.id)));
     // Subnets allocated from the pools must not collide with those that the set specifies.
     let (fixed, pooled): (Vec<_>, Vec<_>) = set.networks.iter().partition(|network| network.subnet.is_some());
     steps.extend(fixed.into_iter().chain(pooled).map(ApplyStep::Network));
     steps.extend(set.contents.iter().map(ApplyStep::Content));
-    steps.extend(in_dependency_order(set).into_iter().map(ApplyStep::Service));
+    steps.extend(in_dependency_order(set).into_iter().map(|declared| {
+        match set.cron_jobs.get(&declared.spec.name) {
+            Some(cron) => ApplyStep::CronJob(declared, cron),
+            None => ApplyStep::Service(declared),
+        }
+    }));
+    steps.extend(set.backups.iter().map(|(volume, spec)| ApplyStep::Backup(volume, spec)));
     let named: BTreeSet<_> =
         set.contents.iter().map(|content| (content.kind, content.name.as_str())).collect();
     let gone =
@@ -120,6 +140,12 @@ impl ApplyStep<'_> {
                 declare_service(state, context, declared, now)
                     .map_err(|rejected| rejected.with_object_prefix(&object))
             }
+            Self::CronJob(declared, spec) => scheduled::declare_cron_job(state, set, declared, spec)
+                .map_err(|rejected| rejected.with_object_prefix(&format!("cron job {}", declared.spec.name))),
+            Self::Backup(volume, spec) => scheduled::declare_backup(state, set, volume, spec)
+                .map_err(|rejected| rejected.with_object_prefix(&format!("backup policy {volume}"))),
+            Self::RemoveCronJob(name) => cron::remove(state, name).map(|(changes, _)| changes),
+            Self::RemoveBackup(volume) => backup::remove(state, volume).map(|(changes, _)| changes),
             Self::RemoveContent(id) => {
                 let Some(content) = state.content(id) else { return Ok(Vec::new()) };
                 content::remove(state, content.kind, &id.to_string()).map(|(changes, _)| changes)
@@ -230,7 +256,7 @@ fn declare_service(
     let (set, DeclaredService { spec, fields, networks }) = (context.set, declared);
     let former = state.service_by_name(&spec.name);
     let declaration = Declaration {
-        compose: compose_project(set, spec, former.map(AsRef::as_ref)),
+        compose: compose_project(set, spec, former.and_then(|it| it.declaration.as_ref()), former.is_none()),
         ..new_declaration(set, fields)
     };
     let mut spec = spec.clone();
@@ -304,43 +330,6 @@ fn avoid_static_addresses(
     Ok(())
 }
 
-/// The Compose project settings that apply to one service.
-fn compose_project(
-    set: &DeclaredSet,
-    spec: &ServiceSpec,
-    former: Option<&Service>,
-) -> Option<ComposeProject> {
-    let project = set.compose.as_ref()?;
-    let is_new = former.is_none();
-    let former = former.and_then(|service| service.declaration.as_ref()?.compose.as_ref());
-    let paths = spec
-        .task
-        .mounts()
-        .filter_map(Mount::writable_data_path)
-        .filter(|path| project.create_paths.contains(*path));
-    // A read-only path is created only for a new service, and only if no service in the set writes to it.
-    let is_written = |path| {
-        set.services
-            .iter()
-            .flat_map(|it| it.spec.task.mounts())
-            .any(|it| it.writable_data_path() == Some(path))
-    };
-    let inputs = spec.task.mounts().filter_map(Mount::read_only_data_path).filter(|path| match former {
-        Some(former) => former.create_paths.contains(*path),
-        None => is_new && project.create_paths.contains(*path) && !is_written(*path),
-    });
-    let generation = former.map_or(0, |former| former.anonymous_generation);
-    Some(ComposeProject {
-        node: former.map_or(project.node, |former| former.node),
-        create_paths: paths.chain(inputs).map(str::to_owned).collect(),
-        anonymous_generation: generation.wrapping_add(renews_anonymous_volumes(set).into()),
-    })
-}
-
-fn renews_anonymous_volumes(set: &DeclaredSet) -> bool {
-    set.compose.as_ref().is_some_and(|project| project.anonymous_generation != 0)
-}
-
 /// Removes a network once it is unused. Tasks of a service that was just removed may still be running on it.
 fn remove_network(state: &State, id: NetworkId) -> Vec<Change> {
     let declaration = state.network(id).and_then(|network| network.declaration.clone());
@@ -350,21 +339,6 @@ fn remove_network(state: &State, id: NetworkId) -> Vec<Change> {
             let declaration = Declaration { abandoned: true, ..declaration.unwrap_or_default() };
             vec![Change::Declare { object: Object::Network(id), declaration }]
         }
-    }
-}
-
-fn new_declaration(set: &DeclaredSet, fields: &BTreeSet<String>) -> Declaration {
-    let (owner, origin) = (set.owner.clone(), set.origin.clone());
-    Declaration { owner, origin, fields: fields.clone(), abandoned: false, compose: None }
-}
-
-/// Checks that an object does not belong to another owner.
-fn check_ownership(owner: Option<&str>, set: &DeclaredSet) -> Result<(), Rejection> {
-    match owner {
-        Some(owner) if owner != set.owner => {
-            Err(Rejection::FailedPrecondition(format!("it belongs to {owner}; remove it from there first")))
-        }
-        _ => Ok(()),
     }
 }
 

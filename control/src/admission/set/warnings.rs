@@ -21,11 +21,15 @@ pub fn set_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
             )
         })
         .collect();
+    warnings
+        .extend(set.backups.iter().flat_map(|(volume, spec)| crate::backups::warnings(state, volume, spec)));
     if set.compose.is_some() {
         let mut owned =
             OwnedObjects::for_owner(state, &set.owner).only_declared().without_services(&set.keep);
         owned.services.retain(|it| set.services.iter().all(|named| named.spec.name != it.spec.name));
         let mut orphans: Vec<&str> = owned.services.iter().map(|it| it.spec.name.as_str()).collect();
+        owned.cron_jobs.retain(|it| !set.cron_jobs.contains_key(&it.name));
+        orphans.extend(owned.cron_jobs.iter().map(|it| it.name.as_str()));
         orphans.sort_unstable();
         warnings.extend((!orphans.is_empty()).then(|| {
             format!(

@@ -26,6 +26,8 @@ pub(super) fn build_only<'a>(scope: &'a ParseContext<'a>) -> BTreeSet<&'a str> {
         mounted.extend(secret_keys(service.node));
         built.extend(service.node.get("build").into_iter().flat_map(secret_keys));
     }
+    let volumes = scope.root().node.get("volumes").into_iter().flat_map(|all| all.entries());
+    mounted.extend(volumes.filter_map(|(_, volume)| volume.get("x-backup")?.get("credentials")?.text()));
     &built - &mounted
 }
 

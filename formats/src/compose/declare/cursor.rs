@@ -196,10 +196,12 @@ impl<'a> Cursor<'a> {
 
     /// The value of a key in this mapping, unless it is null.
     pub(super) fn get(&self, key: &str) -> Option<Self> {
+        self.get_even_if_null(key).filter(|value| !value.is_null())
+    }
+
+    pub(super) fn get_even_if_null(&self, key: &str) -> Option<Self> {
         let (name, node) = self.node.entries().iter().find(|(name, _)| name.name == key)?;
-        let value =
-            Self { scope: self.scope, node, location: &name.location, field_path: self.field_path.key(key) };
-        Some(value).filter(|value| !value.is_null())
+        Some(Self { scope: self.scope, node, location: &name.location, field_path: self.field_path.key(key) })
     }
 
     /// The entries of a mapping.

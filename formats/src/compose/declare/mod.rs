@@ -5,10 +5,12 @@
 
 mod api_socket;
 mod attachments;
+mod backup;
 mod build;
 mod build_secrets;
 mod container;
 mod contents;
+mod cron;
 mod cursor;
 mod depends_on;
 mod deploy;
@@ -25,6 +27,7 @@ mod path_mounts;
 mod path_names;
 mod ports;
 mod privileges;
+mod schedule;
 mod service;
 mod table;
 
@@ -143,6 +146,7 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
                 (false, false) => at.reject("cannot build here; use `rswarm up`, or set `image`"),
             }
         }
+        let cron = draft.cron.as_ref().map(|cron| cron.spec.clone());
         let service = draft.finish(from, key);
         if let Some(other) = names.insert(service.spec.name.clone(), key) {
             from.reject(format!(
@@ -151,11 +155,14 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
             ));
         }
         if scope.error_count() == before && !rejected.contains(key) {
-            from.record_declared(format!("service {}", service.spec.name));
+            let kind = if cron.is_some() { "cron job" } else { "service" };
+            from.record_declared(format!("{kind} {}", service.spec.name));
+            declared.cron_jobs.extend(cron.map(|cron| (service.spec.name.clone(), cron)));
             declared.services.insert(service.spec.name.clone(), service);
         }
     }
     declared.contents = contents.into_values().collect();
+    backup::add_policies(&top, &objects, &mut declared);
     let mut keys = BTreeMap::new();
     for (key, network) in objects.networks.iter().filter(|(key, it)| !it.is_external && joined.contains(*key))
     {
@@ -253,6 +260,8 @@ pub fn keys() -> Vec<KnownKey> {
         documented_keys("services.*.volumes.*.bind.", &[mounts::BIND_KEYS]),
         documented_keys("services.*.volumes.*.tmpfs.", &[mounts::TMPFS_KEYS]),
         documented_keys("services.*.volumes.*.volume.", &[mounts::VOLUME_KEYS]),
+        documented_keys("services.*.x-cron.", &[cron::CRON_KEYS]),
+        documented_keys("volumes.*.x-backup.", &[backup::BACKUP_KEYS]),
     ]
     .concat();
     inner.sort_by(|one, other| one.path.cmp(&other.path));

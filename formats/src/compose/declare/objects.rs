@@ -1,6 +1,7 @@
 //! The objects to which services refer: networks, volumes, secrets and configs.
 
 use super::names::{as_label, check_label, sanitize_for_display};
+use super::table::check_extension;
 use super::{Applied, Cursor, Key, Noted, Only, Rejected, handled_elsewhere, parse_object};
 use super::{build_secrets, contents};
 use crate::draft::ContentDraft;
@@ -34,6 +35,8 @@ pub(super) struct Objects {
     pub(super) secrets: BTreeMap<String, Object<Option<ContentDraft>>>,
     pub(super) configs: BTreeMap<String, Object<Option<ContentDraft>>>,
     pub(super) services: BTreeSet<String>,
+    /// The services that have `x-cron`.
+    pub(super) cron_jobs: BTreeSet<String>,
 }
 
 impl Objects {
@@ -50,6 +53,7 @@ impl Objects {
         });
         let services = top.get("services");
         let services = services.iter().flat_map(|services| services.node.entries());
+        let cron_jobs = services.clone().filter(|(_, service)| service.get("x-cron").is_some());
         let build_only = build_secrets::build_only(top.scope);
         Self {
             networks,
@@ -61,6 +65,7 @@ impl Objects {
             configs: parse_section(top, "configs", |from, key| {
                 parse_secret_or_config(from, key, ContentKind::Config)
             }),
+            cron_jobs: cron_jobs.map(|(key, _)| key.name.clone()).collect(),
             services: services.map(|(key, _)| key.name.clone()).collect(),
         }
     }
@@ -231,12 +236,17 @@ pub(super) const VOLUME_KEYS: &[Key<VolumeSpec>] = &[
     ("external", Applied(handled_elsewhere), "the stack does not manage the volume"),
     ("labels", Applied(|from, into| into.labels.extend(from.labels())), ""),
     ("name", Applied(handled_elsewhere), "instead of `STACK_KEY`"),
+    ("x-backup", Applied(handled_elsewhere), "its [backup policy](stacks.md#backups)"),
 ];
 
 fn parse_volume(from: &Cursor<'_>, key: &str) -> Object<(VolumeSpec, VolumeScope)> {
     let (name, is_external) = name_and_external(from, key);
     let mut value = VolumeSpec::default();
-    if !is_external {
+    if is_external {
+        for (other, at) in from.entries().into_iter().filter(|(other, _)| *other != "x-backup") {
+            check_extension(from, other, &at);
+        }
+    } else {
         value.labels = labels(from);
         parse_object(from, &[VOLUME_KEYS], &mut value);
         if let Err(why) = value.file_system() {

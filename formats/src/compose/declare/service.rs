@@ -6,8 +6,8 @@ use super::names::check_label;
 use super::objects::{Objects, labels};
 use super::path_mounts;
 use super::{
-    Cursor, Key, api_socket, attachments, container, contents, depends_on, deploy, elsewhere, env, http,
-    limits, mounts, parse_object, ports, privileges,
+    Cursor, Key, api_socket, attachments, container, contents, cron, depends_on, deploy, elsewhere, env,
+    http, limits, mounts, parse_object, ports, privileges,
 };
 use crate::draft::{ContentDraft, ServiceDraft};
 use rswarm_control::admission::downgrade_to_on_failure;
@@ -23,6 +23,7 @@ use std::sync::Arc;
 pub(super) const SERVICE_KEYS: &[&[Key<Draft>]] = &[
     container::KEYS,
     contents::KEYS,
+    cron::KEYS,
     deploy::KEYS,
     elsewhere::KEYS,
     env::KEYS,
@@ -51,6 +52,7 @@ pub(super) struct Draft {
     pub(super) placement: Placement,
     pub(super) labels: Labels,
     pub(super) mode: ServiceKind,
+    pub(super) cron: Option<cron::Cron>,
     pub(super) replicas: Option<u32>,
     pub(super) scale: Option<u32>,
     pub(super) update: UpdateConfig,
@@ -160,6 +162,7 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
         placement: Placement::default(),
         labels: labels(from),
         mode: ServiceKind::default(),
+        cron: None,
         replicas: None,
         scale: None,
         update: UpdateConfig::default(),
@@ -191,6 +194,7 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
     path_mounts::add_relative_mounts(from, &mut draft);
     http::parse_routes(from, &mut draft);
     api_socket::parse_api_role(from, &mut draft);
+    cron::parse_cron(from, &mut draft);
     draft
 }
 
@@ -204,7 +208,10 @@ impl Draft {
         if self.scale.is_some_and(|scale| self.replicas.is_some_and(|replicas| replicas != scale)) {
             from.reject("`scale` conflicts with `deploy.replicas`; remove `scale`");
         }
-        let mode = self.mode.mode(from, self.replicas.or(self.scale));
+        let mut mode = self.mode.mode(from, self.replicas.or(self.scale));
+        if let Some(cron) = &self.cron {
+            cron.apply_limits(&mut mode);
+        }
         self.legacy_limits.fill_unset(from, &mut self.resources);
         let restart = self.restart_policy(from);
         let networks = attachments::parse_attachments(from, &self, key);
@@ -248,10 +255,12 @@ impl Draft {
         let must_end = self.is_awaited || self.mode.is_job();
         if must_end && downgrade_to_on_failure(&mut policy) {
             if has_path(from, "restart") || has_path(from, "deploy.restart_policy.condition") {
-                from.reject(
+                from.reject(if self.cron.is_some() {
+                    "the restart policy prevents a run of this cron job from ending; remove it, or use `restart: on-failure:3`"
+                } else {
                     "the restart policy prevents the service from completing, but it is a job or another service waits \
-                    for it to complete; use `restart: on-failure`",
-                );
+                    for it to complete; use `restart: on-failure`"
+                });
             }
             self.fields.insert("restart");
         }

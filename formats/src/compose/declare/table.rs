@@ -38,21 +38,19 @@ pub(super) fn handled_elsewhere<T>(_: &Cursor<'_>, _: &mut T) {}
 pub(super) fn no_op<T>(_: &Cursor<'_>, _: &mut T) {}
 
 /// The extensions whose misspellings get a warning. `x-api` is too close to common names such as `x-app`.
-const EXTENSIONS: [&str; 5] = ["x-http", "x-on-change", "x-on-node-loss", "x-on-unhealthy", "x-scope"];
+const EXTENSIONS: [&str; 7] =
+    ["x-backup", "x-cron", "x-http", "x-on-change", "x-on-node-loss", "x-on-unhealthy", "x-scope"];
 
 /// Reads a mapping using its key tables. Extension keys (`x-`) are skipped.
 pub(super) fn parse_object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mut T) {
     for (name, value) in from.entries() {
+        let keys = || tables.iter().copied().flatten();
         if name.starts_with("x-") {
-            if let Some(known) = EXTENSIONS
-                .iter()
-                .find(|known| name.len().abs_diff(known.len()) <= 1 && edit_distance(name, known) == 1)
-            {
-                value.warn(format!("this extension is ignored; did you mean `{known}`?"));
+            if keys().all(|(known, ..)| *known != name) {
+                check_extension(from, name, &value);
             }
             continue;
         }
-        let keys = || tables.iter().copied().flatten();
         let Some((_, handling, warning)) = keys().find(|(known, ..)| *known == name) else {
             let is_service = keys().any(|(known, ..)| *known == "deploy");
             let hint = match name {
@@ -74,5 +72,29 @@ pub(super) fn parse_object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mu
             }
             KeyHandling::Only(_) | KeyHandling::Rejected => value.reject(*warning),
         }
+    }
+}
+
+/// Reports an extension that `parent` does not support, if it is one of rswarm's or resembles one.
+pub(super) fn check_extension(parent: &Cursor<'_>, name: &str, value: &Cursor<'_>) {
+    let (section, key, fix) = match name {
+        "x-cron" => ("services", "schedule", "move it into a service, beside `image`"),
+        "x-backup" => ("volumes", "to", "move it into a volume under the top-level `volumes:`"),
+        _ => {
+            let is_near =
+                |known: &&str| name.len().abs_diff(known.len()) <= 1 && edit_distance(name, known) == 1;
+            if let Some(known) = EXTENSIONS.into_iter().find(is_near) {
+                value.warn(format!("this extension is ignored; did you mean `{known}`?"));
+            }
+            return;
+        }
+    };
+    if !std::ptr::eq(parent.node, parent.scope.root().node) {
+        return value.reject(format!("not supported here; {fix}"));
+    }
+    // Top-level extensions hold YAML anchors, under any name.
+    let mut objects = parent.node.get(section).into_iter().flat_map(|all| all.entries());
+    if (!value.is_map() || value.get(key).is_some()) && objects.all(|(_, it)| it.get(name).is_none()) {
+        value.warn(format!("has no effect at the top level; {fix}"));
     }
 }

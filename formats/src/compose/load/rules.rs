@@ -18,6 +18,8 @@ pub enum MergeRule {
     Names(&'static [(&'static str, &'static str)]),
     /// A mapping, or a scalar that is shorthand for a mapping with only this key.
     Shorthand(&'static str),
+    /// Like `Shorthand`, for a key that also takes a list.
+    ListShorthand(&'static str),
     /// Mappings that are merged only if this key has the same value.
     SameKind(&'static str),
 }
@@ -36,6 +38,7 @@ fn rule_for_path(path: &[&str]) -> MergeRule {
         ["services", _, rest @ ..] => rule_for_service_key(rest),
         ["networks" | "volumes" | "secrets" | "configs", _, "labels"] => MergeRule::Pairs,
         ["networks", _, "ipam", "config"] => MergeRule::Distinct(subnet_identity),
+        ["volumes", _, "x-backup", "schedule" | "to" | "before" | "after"] => MergeRule::Replaced,
         [extension, ..] if extension.starts_with("x-") => MergeRule::MergeMapsOrReplace,
         _ => MergeRule::Plain,
     }
@@ -43,7 +46,7 @@ fn rule_for_path(path: &[&str]) -> MergeRule {
 
 fn rule_for_service_key(path: &[&str]) -> MergeRule {
     match path {
-        ["command" | "entrypoint"] | ["healthcheck", "test"] => MergeRule::Replaced,
+        ["command" | "entrypoint"] | ["healthcheck", "test"] | ["x-cron", "schedule"] => MergeRule::Replaced,
         ["environment" | "labels" | "annotations" | "sysctls"]
         | ["deploy", "labels"]
         | ["build", "args" | "labels" | "additional_contexts" | "ssh"] => MergeRule::Pairs,
@@ -64,6 +67,7 @@ fn rule_for_service_key(path: &[&str]) -> MergeRule {
         ["depends_on"] => MergeRule::Names(&[("condition", "service_started")]),
         ["networks" | "models"] => MergeRule::Names(&[]),
         ["build"] => MergeRule::Shorthand("context"),
+        ["x-cron"] => MergeRule::ListShorthand("schedule"),
         ["logging"] => MergeRule::SameKind("driver"),
         ["ulimits", _] | ["build", "ulimits", _] | ["gpus" | "credential_spec" | "provider"] => {
             MergeRule::MergeMapsOrReplace
@@ -91,9 +95,10 @@ impl MergeRule {
             (Self::Names(values), Value::List(items)) => {
                 Value::Map(items.into_iter().filter_map(|item| item_to_named_entry(item, values)).collect())
             }
-            (Self::Shorthand(name), text @ Value::Text { .. }) => {
+            (Self::Shorthand(name), short @ Value::Text { .. })
+            | (Self::ListShorthand(name), short @ (Value::Text { .. } | Value::List(_))) => {
                 let key = Key { name: (*name).to_owned(), location: at.clone() };
-                Value::Map(vec![(key, Node { location: at.clone(), value: text })])
+                Value::Map(vec![(key, Node { location: at.clone(), value: short })])
             }
             (_, value) => value,
         };

@@ -1,0 +1,57 @@
+//! The declarations that mark objects as parts of an apply set.
+
+use super::super::Rejection;
+use crate::model::{ComposeProject, Declaration, DeclaredSet, Mount, ServiceSpec};
+use std::collections::BTreeSet;
+
+/// The Compose project settings that apply to one service.
+pub(super) fn compose_project(
+    set: &DeclaredSet,
+    spec: &ServiceSpec,
+    former: Option<&Declaration>,
+    is_new: bool,
+) -> Option<ComposeProject> {
+    let project = set.compose.as_ref()?;
+    let former = former.and_then(|declaration| declaration.compose.as_ref());
+    let paths = spec
+        .task
+        .mounts()
+        .filter_map(Mount::writable_data_path)
+        .filter(|path| project.create_paths.contains(*path));
+    // A read-only path is created only for a new service, and only if no service in the set writes to it.
+    let is_written = |path| {
+        set.services
+            .iter()
+            .flat_map(|it| it.spec.task.mounts())
+            .any(|it| it.writable_data_path() == Some(path))
+    };
+    let inputs = spec.task.mounts().filter_map(Mount::read_only_data_path).filter(|path| match former {
+        Some(former) => former.create_paths.contains(*path),
+        None => is_new && project.create_paths.contains(*path) && !is_written(*path),
+    });
+    let generation = former.map_or(0, |former| former.anonymous_generation);
+    Some(ComposeProject {
+        node: former.map_or(project.node, |former| former.node),
+        create_paths: paths.chain(inputs).map(str::to_owned).collect(),
+        anonymous_generation: generation.wrapping_add(renews_anonymous_volumes(set).into()),
+    })
+}
+
+pub(super) fn renews_anonymous_volumes(set: &DeclaredSet) -> bool {
+    set.compose.as_ref().is_some_and(|project| project.anonymous_generation != 0)
+}
+
+pub(super) fn new_declaration(set: &DeclaredSet, fields: &BTreeSet<String>) -> Declaration {
+    let (owner, origin) = (set.owner.clone(), set.origin.clone());
+    Declaration { owner, origin, fields: fields.clone(), abandoned: false, compose: None }
+}
+
+/// Checks that an object does not belong to another owner.
+pub(super) fn check_ownership(owner: Option<&str>, set: &DeclaredSet) -> Result<(), Rejection> {
+    match owner {
+        Some(owner) if owner != set.owner => {
+            Err(Rejection::FailedPrecondition(format!("it belongs to {owner}; remove it from there first")))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,59 @@
+//! Admits the cron jobs and backup policies of an apply set. As with other objects, a new origin alone is no change.
+
+use super::super::{Rejection, attachment, backup, cron, uploads};
+use super::compose;
+use super::declaration::{check_ownership, compose_project, new_declaration};
+use super::fields::keep_undeclared;
+use super::owned::resolve_owner;
+use crate::model::{BackupSpec, CronSpec, Declaration, DeclaredService, DeclaredSet};
+use crate::state::{Change, State};
+use std::collections::BTreeSet;
+
+type Changes = Result<Vec<Change>, Rejection>;
+
+pub(super) fn declare_cron_job(
+    state: &State,
+    set: &DeclaredSet,
+    declared: &DeclaredService,
+    spec: &CronSpec,
+) -> Changes {
+    let (mut job, fields) = (declared.spec.clone(), &declared.fields);
+    let former = state.cron_job(&job.name);
+    let last = former.and_then(|former| former.declaration.as_ref());
+    let declaration = Declaration {
+        compose: compose_project(set, &job, last, former.is_none()),
+        ..new_declaration(set, fields)
+    };
+    uploads::assign_uploads(state, set, &mut job);
+    compose::apply_defaults(state, set, fields, &mut job);
+    attachment::attach_declared(state, &declared.networks, &mut job)?;
+    if let Some(former) = former {
+        check_ownership(resolve_owner(last, &former.job.labels), set)?;
+        keep_undeclared(&mut job, fields, &former.job, last);
+    }
+    unless_unchanged(last, declaration, |declaration| {
+        Ok(cron::put(state, spec, &job, &[], Some(declaration))?.0)
+    })
+}
+
+pub(super) fn declare_backup(state: &State, set: &DeclaredSet, volume: &str, spec: &BackupSpec) -> Changes {
+    let last = state.backup_policy(volume).and_then(|former| former.declaration.as_ref());
+    let declaration = new_declaration(set, &BTreeSet::new());
+    unless_unchanged(last, declaration, |declaration| {
+        Ok(backup::set(state, volume, spec, Some(&declaration))?.0)
+    })
+}
+
+/// The changes of `put`, unless they would affect only the origin.
+fn unless_unchanged(
+    last: Option<&Declaration>,
+    new: Declaration,
+    put: impl Fn(Declaration) -> Changes,
+) -> Changes {
+    if let Some(last) = last.filter(|last| last.origin != new.origin)
+        && put(Declaration { origin: last.origin.clone(), ..new.clone() })?.is_empty()
+    {
+        return Ok(Vec::new());
+    }
+    put(new)
+}
