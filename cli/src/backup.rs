@@ -1,164 +1,133 @@
-//! `rswarm backup -o cluster.backup`
+//! `rswarm backup`, and the parts that `rswarm volume backup` shares with it.
 
-use crate::output::units;
-use crate::{Context, Failure, IntoMessage, pb};
-use anyhow::{Context as _, Result};
-use rswarm_proto::backup::key::BackupKey;
-use std::fs::{self, File};
-use std::io::{IsTerminal, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+mod file;
+pub mod flags;
+pub mod lists;
+pub mod policy;
+pub mod run;
+pub mod text;
 
-/// Maximum number of bytes read from a passphrase or recovery key file.
-const SECRET_MAX: u64 = 64 << 10;
+pub(crate) use file::read_secret_file;
 
-/// Back up the cluster state, including its keys, to an encrypted file
+use crate::output::units::now_ms;
+use crate::waiting::Waiting;
+use crate::{Context, Failure, pb};
+use anyhow::Result;
+use pb::change_backup_policy_request::Action;
+use policy::{CLUSTER, change_each};
+use rswarm_control::model::BackupSpec;
+use std::io::Write as _;
+use std::path::PathBuf;
+
+/// Back up the cluster state, including its keys, to an encrypted file or on a schedule
+///
+/// The contents of volumes are not included: see `rswarm volume backup`.
 #[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct Backup {
+    #[command(subcommand)]
+    command: Option<PolicyCommand>,
     /// Output file, or `-` for standard output
     #[arg(short, long, value_name = "FILE")]
-    output: PathBuf,
+    output: Option<PathBuf>,
     /// Encrypt with the passphrase in this file instead of a recovery key that is printed once
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", requires = "output")]
     passphrase_file: Option<PathBuf>,
+    #[command(flatten, next_help_heading = "Policy, as with `backup set`")]
+    set: Set,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum PolicyCommand {
+    /// Create the cluster's backup policy, or change the given options
+    Set(Set),
+    /// Back up the cluster to the policy's destinations now
+    Run(Waiting),
+    /// Stop the backup in progress
+    Cancel,
+    /// Show the policy's state, and list the cluster's snapshots
+    #[command(visible_alias = "list")]
+    Ls(lists::BackupList),
+    /// Display the policy and its last results
+    Inspect(policy::InspectOptions),
+    /// Stop making scheduled backups of the cluster
+    Suspend,
+    /// Make scheduled backups of the cluster again
+    Resume {
+        /// Also resume the backups of all volumes, as is needed after a restore
+        #[arg(long)]
+        all: bool,
+    },
+    /// Remove the policy; its snapshots are kept
+    #[command(visible_alias = "remove")]
+    Rm,
+}
+
+#[derive(Debug, Default, PartialEq, clap::Args)]
+struct Set {
+    #[command(flatten)]
+    policy: flags::PolicyOptions,
+    /// Include the images that no registry has
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    images: Option<bool>,
 }
 
 impl Backup {
-    /// Runs the command. A failed backup leaves no partial file and preserves any existing file of the same name.
+    /// Whether the command only reads the cluster's objects.
+    pub fn is_read_only(&self) -> bool {
+        matches!(self.command, Some(PolicyCommand::Inspect(_)))
+    }
+
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let to_stdout = self.output.as_os_str() == "-";
-        if to_stdout && std::io::stdout().is_terminal() {
-            let failure = Failure::usage_error("standard output is a terminal");
-            return Err(failure
-                .with_help("specify a file with --output, or redirect standard output")
-                .into());
-        }
-        let (key, passphrase) = match &self.passphrase_file {
-            Some(path) => {
-                let (key, kdf) = BackupKey::from_new_passphrase(read_secret_file(path)?.as_bytes())
-                    .with_context(|| format!("cannot use {}", path.display()))?;
-                (key, Some(kdf))
+        let problem = match (self.command, self.output, self.set != Set::default()) {
+            (Some(command), ..) => return command.run(cx).await,
+            (None, None, true) => return PolicyCommand::Set(self.set).run(cx).await,
+            (None, Some(output), false) => {
+                return file::back_up(cx, &output, self.passphrase_file.as_deref()).await;
             }
-            None => (BackupKey::generate(), None),
+            (None, Some(_), true) => "--output cannot be combined with the options of a backup policy",
+            (None, None, false) => "--output or a subcommand is required",
         };
-        let printed = passphrase.is_none().then(|| key.to_string());
-        let request = pb::BackupRequest { key: key.as_bytes().to_vec().into(), passphrase };
-        let mut stream =
-            cx.client().await?.local.backup(request).await.into_message().context("cannot back up")?;
+        let help = "`rswarm backup -o FILE` writes a file, and `rswarm backup set` schedules backups";
+        Err(Failure::usage_error(problem).with_help(help).into())
+    }
+}
 
-        let (done, bytes) = match to_stdout {
-            true => {
-                let mut out = std::mem::replace(cx.out.raw_writer(), Box::new(std::io::sink()));
-                let copied = copy(&mut stream, &mut out, cx).await;
-                *cx.out.raw_writer() = out;
-                copied?
+impl PolicyCommand {
+    async fn run(self, cx: &mut Context) -> Result<()> {
+        let cluster = [CLUSTER.to_owned()];
+        match self {
+            Self::Set(set) => {
+                let edit = |existing| {
+                    let spec = set.policy.into_spec(existing);
+                    BackupSpec { images: set.images.unwrap_or(spec.images), ..spec }
+                };
+                policy::set(cx, CLUSTER, edit).await
             }
-            false => write(&mut stream, &self.output, cx).await?,
-        };
-        let destination =
-            if to_stdout { "standard output".into() } else { self.output.display().to_string() };
-        let text = render(&done, bytes, &destination, printed.as_deref());
-        let writer = if to_stdout { &mut cx.err } else { &mut cx.out };
-        Ok(writer.write_all(text.as_bytes())?)
-    }
-}
-
-fn render(done: &pb::BackupDone, bytes: u64, destination: &str, key: Option<&str>) -> String {
-    let pb::BackupDone { cluster_name, index, services, nodes } = done;
-    let mut text = format!(
-        "Backed up cluster {cluster_name} ({services} services, {nodes} nodes, as of index {index}) to {destination}, \
-         {}.\n",
-        units::size(bytes)
-    );
-    if let Some(key) = key {
-        text += &format!(
-            "\nYou need this recovery key to restore. It is not stored, so save it separately from the \
-             backup:\n\n    {key}\n"
-        );
-    }
-    text
-}
-
-/// The contents of a file, without the final line break.
-pub(super) fn read_secret_file(path: &Path) -> Result<String> {
-    let read = || {
-        let mut text = String::new();
-        File::open(path)?.take(SECRET_MAX).read_to_string(&mut text)?;
-        Ok::<_, std::io::Error>(text)
-    };
-    let text = read().with_context(|| format!("cannot read {}", path.display()))?;
-    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
-}
-
-/// Writes to a temporary file, and renames it once it is fully on disk.
-async fn write(
-    stream: &mut tonic::Streaming<pb::BackupChunk>,
-    path: &Path,
-    cx: &mut Context,
-) -> Result<(pb::BackupDone, u64)> {
-    let what = || format!("cannot write {}", path.display());
-    let name = path.file_name().context("--output must be a file path").with_context(what)?.to_string_lossy();
-    let part = path.with_file_name(format!(".{name}.{}", std::process::id()));
-    let file = File::options().write(true).create_new(true).mode(0o600).open(&part).with_context(what)?;
-    let mut out = std::io::BufWriter::new(file);
-    let written = copy(stream, &mut out, cx).await;
-    let written = written.and_then(|done| {
-        let named = || {
-            out.into_inner().map_err(std::io::IntoInnerError::into_error)?.sync_all()?;
-            fs::rename(&part, path)?;
-            let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-            File::open(dir)?.sync_all()
-        };
-        named().with_context(what)?;
-        Ok(done)
-    });
-    if written.is_err() {
-        // A partial backup is useless.
-        let _ = fs::remove_file(&part);
-    }
-    written
-}
-
-async fn copy(
-    stream: &mut tonic::Streaming<pb::BackupChunk>,
-    out: &mut dyn Write,
-    cx: &mut Context,
-) -> Result<(pb::BackupDone, u64)> {
-    let mut progress = cx.new_progress();
-    let mut bytes = 0u64;
-    let done = loop {
-        let chunk = stream.message().await.into_message().context("cannot back up")?;
-        let chunk = chunk.context("the daemon closed the connection before the backup was complete")?;
-        out.write_all(&chunk.data).context("cannot write the backup")?;
-        bytes += chunk.data.len() as u64;
-        if let Some(done) = chunk.done {
-            break done;
+            Self::Run(waiting) => run::run(cx, CLUSTER, &waiting).await,
+            Self::Cancel => change_each(cx, &cluster, Action::Cancel).await,
+            Self::Ls(list) => {
+                let is_plain =
+                    !list.options.quiet && list.options.format.is_none() && !list.source.is_given();
+                if is_plain && let Some(policy) = policy::find(&mut cx.client().await?, CLUSTER).await? {
+                    writeln!(cx.out, "{}", text::describe(&policy, now_ms()))?;
+                    cx.out.flush()?;
+                }
+                list.print_snapshots(cx, Some(CLUSTER)).await
+            }
+            Self::Inspect(options) => options.print(cx, &cluster).await,
+            Self::Suspend => change_each(cx, &cluster, Action::Suspend).await,
+            Self::Resume { all: false } => change_each(cx, &cluster, Action::Resume).await,
+            Self::Resume { all: true } => {
+                let policies = cx.client().await?.backup_policies().await?.policies.into_iter();
+                let suspended =
+                    Vec::from_iter(policies.filter(|it| !it.suspended.is_empty()).map(|it| it.volume));
+                if suspended.is_empty() {
+                    writeln!(cx.err, "No backup policy is suspended.")?;
+                }
+                change_each(cx, &suspended, Action::Resume).await
+            }
+            Self::Rm => change_each(cx, &cluster, Action::Remove).await,
         }
-        if cx.is_terminal {
-            progress.redraw(&mut cx.err, vec![format!("{} written", units::size(bytes))])?;
-        }
-    };
-    out.flush().context("cannot write the backup")?;
-    progress.clear(&mut cx.err)?;
-    Ok((done, bytes))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use expect_test::expect;
-
-    #[test]
-    fn a_recovery_key_is_printed_and_a_passphrase_is_not() {
-        let done = pb::BackupDone { cluster_name: "default".into(), index: 42, services: 3, nodes: 5 };
-        expect![[r#"
-            Backed up cluster default (3 services, 5 nodes, as of index 42) to cluster.backup, 12.3kB.
-
-            You need this recovery key to restore. It is not stored, so save it separately from the backup:
-
-                RSWKEY-1-x
-        "#]]
-        .assert_eq(&render(&done, 12_300, "cluster.backup", Some("RSWKEY-1-x")));
-        assert_eq!(render(&done, 12_300, "standard output", None).lines().count(), 1);
     }
 }

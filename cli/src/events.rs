@@ -7,7 +7,7 @@ use crate::{Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use std::io::Write as _;
 
-/// Show cluster events for services, nodes, networks, secrets, configs, tasks and containers
+/// Show cluster events for services, nodes, networks, secrets, configs, tasks, containers, cron jobs and backups
 #[derive(Debug, clap::Args)]
 pub struct Events {
     /// Show events since a timestamp or a relative time such as 10m
@@ -16,7 +16,7 @@ pub struct Events {
     /// Show events until this time
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// Filter by type, event, service, node, network, secret, config, container, task or scope (repeatable)
+    /// Filter by type, event, service, node, network, secret, config, container, task, cron, backup or scope (repeatable)
     #[arg(long = "filter", value_name = "KEY=VALUE")]
     filters: Vec<Filter>,
     /// `json`, or a template such as '{{json .}}'
@@ -30,13 +30,27 @@ pub struct Events {
     more: Vec<Filter>,
 }
 
-const FILTER_KEYS: [&str; 10] =
-    ["type", "event", "service", "node", "network", "secret", "config", "container", "task", "scope"];
-
-/// The accepted event types: those that rswarm emits (including `swarm`), plus Docker types that it never emits.
-const EVENT_TYPES: [&str; 13] = [
+const FILTER_KEYS: [&str; 12] = [
+    "type",
+    "event",
+    "service",
+    "node",
+    "network",
+    "secret",
     "config",
     "container",
+    "task",
+    "cron",
+    "backup",
+    "scope",
+];
+
+/// The accepted event types: those that rswarm emits (including `swarm`), plus Docker types that it never emits.
+const EVENT_TYPES: [&str; 15] = [
+    "backup",
+    "config",
+    "container",
+    "cron",
     "network",
     "node",
     "secret",
@@ -138,6 +152,8 @@ fn matches(event: &pb::Event, filters: &[Filter]) -> bool {
         && filter::matches_any(filters, "network", |wanted| is(&["network"], id, name, wanted))
         && filter::matches_any(filters, "secret", |wanted| is(&["secret"], id, name, wanted))
         && filter::matches_any(filters, "config", |wanted| is(&["config"], id, name, wanted))
+        && filter::matches_any(filters, "cron", |wanted| is(&["cron"], "", name, wanted))
+        && filter::matches_any(filters, "backup", |wanted| is(&["backup"], "", name, wanted))
         && filter::matches_any(filters, "container", |wanted| is(&["container"], id, name, wanted))
         && filter::matches_any(filters, "task", |wanted| is(&tasks, id, name, wanted))
         && filter::matches_any(filters, "node", |wanted| {

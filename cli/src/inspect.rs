@@ -8,6 +8,7 @@ use anyhow::Result;
 use clap::ValueEnum;
 use rswarm_client::{Client, Error, decode_all, decode_one};
 use rswarm_control::model::{Content, Network, Service, Task};
+use rswarm_formats::docker::schedules::render_cron_job;
 use rswarm_formats::docker::task::render_task;
 use tonic::Code;
 
@@ -15,7 +16,7 @@ use tonic::Code;
 #[derive(Debug, clap::Args)]
 pub struct Inspect {
     /// Names, IDs or ID prefixes
-    #[arg(required = true, value_name = "TASK|SERVICE|NODE|NETWORK|VOLUME|SECRET|CONFIG|IMAGE")]
+    #[arg(required = true, value_name = "TASK|SERVICE|NODE|NETWORK|VOLUME|SECRET|CONFIG|CRON_JOB|IMAGE")]
     objects: Vec<String>,
     /// Object type, if the name is ambiguous
     #[arg(long = "type", value_enum, value_name = "TYPE")]
@@ -36,6 +37,7 @@ enum ObjectKind {
     Volume,
     Secret,
     Config,
+    Cron,
     Image,
 }
 
@@ -145,6 +147,11 @@ impl ObjectKind {
                 };
                 contents.first().map(inspected)
             }
+            Self::Cron => match client.cron_job(name).await {
+                // An older daemon has none.
+                Err(error) if error.code == Code::Unimplemented => None,
+                job => Some(FoundObject { view: render_cron_job(&job?), is_exact: true }),
+            },
             Self::Image => {
                 let request = pb::InspectImagesRequest { names };
                 let images = match client.local.inspect_images(request).await {

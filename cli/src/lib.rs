@@ -9,12 +9,14 @@ mod group;
 
 mod address_pools;
 mod backup;
+mod backup_source;
 mod build;
 mod ca;
 mod completion;
 mod compose;
 mod content;
 pub mod context;
+mod cron;
 mod dashboard;
 pub mod doctor;
 mod down;
@@ -54,6 +56,7 @@ mod version;
 pub mod view;
 pub mod view_model;
 mod volume;
+mod waiting;
 mod why;
 
 /// The parts of commands that the web UI shares with them.
@@ -108,6 +111,8 @@ pub enum Command {
     Node(node::NodeCommand),
     #[command(subcommand)]
     Service(service::ServiceCommand),
+    #[command(subcommand)]
+    Cron(cron::CronCommand),
     #[command(subcommand)]
     Stack(stack::StackCommand),
     Up(up::Up),
@@ -170,6 +175,11 @@ impl Command {
             Self::Network(network) => matches!(network, Network::Ls(_) | Network::Inspect(_)),
             Self::Http(command) => matches!(command, Http::Ls(_) | Http::Why(_)),
             Self::Inspect(_) => true,
+            Self::Cron(command) => {
+                matches!(command, cron::CronCommand::Ls(_) | cron::CronCommand::Inspect(_))
+            }
+            Self::Backup(command) => command.is_read_only(),
+            Self::Volume(volume::VolumeCommand::Backup(command)) => command.is_read_only(),
             Self::Secret(content) | Self::Config(content) => {
                 matches!(content, Content::Ls(_) | Content::Inspect(_))
             }
@@ -203,6 +213,7 @@ impl Command {
             Self::Version(command) => Box::pin(command.run(cx)),
             Self::Node(command) => Box::pin(command.run(cx)),
             Self::Service(command) => Box::pin(command.run(cx)),
+            Self::Cron(command) => Box::pin(command.run(cx)),
             Self::Stack(command) => Box::pin(command.run(cx)),
             Self::Up(command) => Box::pin(command.run(cx)),
             Self::Down(command) => Box::pin(command.run(cx)),
@@ -267,8 +278,8 @@ pub fn run_in_context(
     run: impl AsyncFnOnce(&mut Context) -> Result<()>,
 ) -> ExitCode {
     if cx.stale_read_age.is_some() && !only_reads {
-        let why = "--stale only applies to listing or inspecting nodes, services, tasks, networks, secrets, configs and \
-         stacks";
+        let why = "--stale only applies to listing or inspecting nodes, services, tasks, networks, secrets, configs, \
+         stacks, cron jobs and backup policies";
         return ExitCode::from(report_error(Err(Failure::usage_error(why).into()), &mut cx));
     }
     let done = match tokio::runtime::Builder::new_current_thread().enable_all().build() {

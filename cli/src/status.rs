@@ -1,5 +1,6 @@
 //! `rswarm status`
 
+mod backups;
 mod headroom;
 mod problems;
 
@@ -7,7 +8,7 @@ use super::output::units::{self, humanize_duration};
 use crate::output::{Struct, Value, inspect, table};
 use crate::{Client, Context, SilentExit, pb};
 use anyhow::Result;
-use rswarm_client::decode_all;
+use rswarm_client::{BackupPolicies, decode_all};
 use rswarm_control::model::{Node, Role};
 use rswarm_control::problems::{Kind, Severity};
 use rswarm_formats::docker::node::host_part;
@@ -67,10 +68,13 @@ pub(crate) async fn warn_about_ports(cx: &mut Context, client: &mut Client) -> R
 
 impl StatusArgs {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let status = cx.client().await?.status().await?;
+        // Stale reads need no leader.
+        let mut client = cx.connect(Some(Default::default())).await?;
+        let status = client.status().await?;
+        let backups = backups::fetch(&mut client, &status).await;
         let text = match self.format {
-            Some(format) => inspect::print(&[status_view(&status)?], Some(&format))?,
-            None => render(&status, units::now_ms())?,
+            Some(format) => inspect::print(&[status_view(&status, backups.as_ref())?], Some(&format))?,
+            None => render(&status, backups.as_ref(), units::now_ms())?,
         };
         cx.print(&text)?;
         cx.out.flush()?;
@@ -92,10 +96,10 @@ fn state_name(state: pb::status_response::State) -> &'static str {
     }
 }
 
-fn render(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
+fn render(status: &pb::StatusResponse, backups: Option<&BackupPolicies>, now_ms: u64) -> Result<String> {
     use pb::status_response::State;
     match status.state() {
-        State::Active => format_active_status(status, now_ms),
+        State::Active => format_active_status(status, backups, now_ms),
         State::Inactive => Ok("This node is not part of a cluster.\n\n\
              On that node, start one with `rswarm init`, or join one with `rswarm join --token TOKEN HOST:2377`.\n"
             .into()),
@@ -117,7 +121,11 @@ fn render(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
     }
 }
 
-fn format_active_status(status: &pb::StatusResponse, now_ms: u64) -> Result<String> {
+fn format_active_status(
+    status: &pb::StatusResponse,
+    backups: Option<&BackupPolicies>,
+    now_ms: u64,
+) -> Result<String> {
     let nodes: Vec<Node> = decode_all(status.nodes.clone())?;
     let mut text = String::new();
     let (managers, workers): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.role == Role::Manager);
@@ -149,6 +157,7 @@ fn format_active_status(status: &pb::StatusResponse, now_ms: u64) -> Result<Stri
         if let Some(spare) = others.and_then(headroom::format_summary) {
             writeln!(text, "Spare\t{spare}")?;
         }
+        text.extend(backups.map(|backups| backups::format_rows(backups, now_ms)));
     } else {
         // A worker knows the managers' addresses, and whether a manager responds.
         let addrs: Vec<&str> = status.managers.iter().map(|manager| manager.addr.as_str()).collect();
@@ -255,7 +264,7 @@ fn optional_time_value(at_ms: u64) -> Value {
     if at_ms == 0 { Value::Nil } else { Value::time_ms(at_ms) }
 }
 
-fn status_view(status: &pb::StatusResponse) -> Result<Value> {
+fn status_view(status: &pb::StatusResponse, backups: Option<&BackupPolicies>) -> Result<Value> {
     let nodes: Vec<Node> = decode_all(status.nodes.clone())?;
     let leader = Some(status.leader_id.as_str()).filter(|id| !id.is_empty());
     let manager = |manager: &pb::ManagerStatus| {
@@ -298,6 +307,7 @@ fn status_view(status: &pb::StatusResponse) -> Result<Value> {
         .with("Fixes", status.remedies.as_slice())
         .with("Cures", status.remedies.as_slice())
         .with("Spare", status.spare.as_ref().map_or(Value::Nil, headroom::headroom_view))
+        .with("Backups", backups.map(backups::backups_view))
         .with("ClusterEpoch", status.epoch)
         .with("Incarnation", status.epoch)
         .with("Level", status.level)
@@ -389,7 +399,7 @@ mod tests {
             What is wrong:
               - manager n3 has not been heard from for 8 s
         "#]]
-        .assert_eq(&render(&response(), samples::NOW_MS).expect("it renders"));
+        .assert_eq(&render(&response(), None, samples::NOW_MS).expect("it renders"));
     }
 
     #[test]
@@ -417,7 +427,7 @@ mod tests {
             format_quorum(&lost),
             "LOST: fewer than 2 of 3 managers can reach each other; changes are rejected"
         );
-        assert!(render(&lost, samples::NOW_MS).expect("it renders").contains("LAST KNOWN STATUS"));
+        assert!(render(&lost, None, samples::NOW_MS).expect("it renders").contains("LAST KNOWN STATUS"));
     }
 
     #[test]
@@ -431,7 +441,7 @@ mod tests {
             Contact     LOST: this node cannot reach a leader
             This node   n1 (0000000000001), worker, daemon up for 2 hours
         "#]]
-        .assert_eq(&render(&worker, samples::NOW_MS).expect("it renders"));
+        .assert_eq(&render(&worker, None, samples::NOW_MS).expect("it renders"));
     }
 
     #[test]
@@ -452,12 +462,12 @@ mod tests {
             What to do:
               - `rswarm rejoin`
         "#]]
-        .assert_eq(&render(&outdated, 0).expect("it renders"));
+        .assert_eq(&render(&outdated, None, 0).expect("it renders"));
     }
 
     #[test]
     fn a_node_without_a_cluster_suggests_init_and_join() {
         let alone = pb::StatusResponse { state: State::Inactive.into(), ..Default::default() };
-        assert!(render(&alone, 0).expect("it renders").contains("`rswarm init`"));
+        assert!(render(&alone, None, 0).expect("it renders").contains("`rswarm init`"));
     }
 }

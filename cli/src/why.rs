@@ -8,13 +8,13 @@ use rswarm_proto::v1::explanation::{Choice, Criterion, Past, Wait};
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// Explain the state of a task, service or node: what it is waiting for, its placement and its history
+/// Explain the state of a task, service, node or cron job: what it is waiting for, its placement and its history
 #[derive(Debug, clap::Args)]
 pub struct Why {
-    /// Task, service or node: a name such as `web.1`, an ID or an ID prefix
-    #[arg(value_name = "TASK|SERVICE|NODE")]
+    /// Task, service, node or cron job: a name such as `web.1`, an ID or an ID prefix
+    #[arg(value_name = "TASK|SERVICE|NODE|CRON_JOB")]
     of: String,
-    /// Object type, if the name is ambiguous: `task`, `service` or `node`
+    /// Object type, if the name is ambiguous: `task`, `service`, `node` or `cron`
     #[arg(long = "type", value_name = "TYPE", default_value = "", hide_default_value = true)]
     kind: String,
     /// `json`, or a template such as '{{.Summary}}'
@@ -32,7 +32,7 @@ impl Why {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         let of = match self.kind.as_str() {
-            "node" => self.of.clone(),
+            "node" | "cron" => self.of.clone(),
             _ => crate::stack::short_names::expand_name(cx, &mut client, &self.of).await?,
         };
         let of = client.resolve_node_name(&of).await?;
@@ -59,11 +59,12 @@ impl Why {
 pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool) -> Result<String> {
     let mut text = format!(
         "{} {} {}.\n\n",
-        table::capitalize(&explanation.r#type),
+        table::capitalize(if explanation.r#type == "cron" { "cron job" } else { &explanation.r#type }),
         explanation.name,
         explanation.summary
     );
-    let mut facts = format!("Id\t{}\n", explanation.id);
+    let mut facts =
+        if explanation.id.is_empty() { String::new() } else { format!("Id\t{}\n", explanation.id) };
     for fact in &explanation.facts {
         // The names are also JSON keys, which cannot change.
         let label = match fact.name.as_str() {

@@ -16,10 +16,13 @@ pub use retrying_channel::{RetryingChannel, SharedResponseAge};
 
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
+use rswarm_control::model::{BackupPolicy, CronJob};
 use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::backups_client::BackupsClient;
 use rswarm_proto::v1::builds_client::BuildsClient;
 use rswarm_proto::v1::containers_client::ContainersClient;
 use rswarm_proto::v1::control_client::ControlClient;
+use rswarm_proto::v1::cron_jobs_client::CronJobsClient;
 use rswarm_proto::v1::event_log_client::EventLogClient;
 use rswarm_proto::v1::insight_client::InsightClient;
 use rswarm_proto::v1::local_client::LocalClient;
@@ -46,11 +49,15 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Clients of a daemon's services.
 #[derive(Clone, Debug)]
 pub struct Client {
+    /// Backup policies, runs and snapshots.
+    pub backups: BackupsClient<RetryingChannel>,
     builds: BuildsClient<Channel>,
     /// The containers of this machine.
     pub containers: ContainersClient<Channel>,
     /// The cluster's objects.
     pub control: ControlClient<RetryingChannel>,
+    /// Cron jobs.
+    pub cron: CronJobsClient<RetryingChannel>,
     /// The cluster's events.
     pub events: EventLogClient<Channel>,
     /// Explanations of the cluster's state.
@@ -63,6 +70,15 @@ pub struct Client {
     pub tasks: TasksClient<Channel>,
     /// The files of relative bind mounts.
     pub uploads: UploadsClient<Channel>,
+}
+
+/// What is backed up, and what is not.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupPolicies {
+    /// The policies. That of the cluster has an empty volume name.
+    pub policies: Vec<BackupPolicy>,
+    /// The volumes that a service writes to, and that have no policy.
+    pub unprotected: Vec<String>,
 }
 
 /// Connects to the daemon at `socket`. With `ages`, stale reads are allowed, and their staleness is stored there.
@@ -117,9 +133,11 @@ fn base_endpoint() -> Endpoint {
 
 fn build_clients(channel: Channel, retrying: RetryingChannel) -> Client {
     Client {
+        backups: BackupsClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         builds: BuildsClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         containers: ContainersClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         control: ControlClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
+        cron: CronJobsClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         local: LocalClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         events: EventLogClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         diagnostics: InsightClient::new(retrying).max_decoding_message_size(RESPONSE_BYTES_MAX),
@@ -183,6 +201,34 @@ impl Client {
     pub fn services(&mut self, services: &[String]) -> ResponseFuture<'_, pb::ListServicesResponse> {
         let request = pb::ListServicesRequest { services: services.to_vec(), ..Default::default() };
         Box::pin(async move { Ok(self.control.list_services(request).await?.into_inner()) })
+    }
+
+    /// All cron jobs.
+    pub fn cron_jobs(&mut self) -> ResponseFuture<'_, Vec<CronJob>> {
+        self.list_cron_jobs(String::new())
+    }
+
+    /// The cron job with this name.
+    pub async fn cron_job(&mut self, name: &str) -> Result<CronJob> {
+        let found = self.list_cron_jobs(name.to_owned()).await?.into_iter().find(|job| job.name == name);
+        found.ok_or_else(|| Error::new(Code::NotFound, format!("there is no cron job `{name}`")))
+    }
+
+    fn list_cron_jobs(&mut self, name: String) -> ResponseFuture<'_, Vec<CronJob>> {
+        let request = pb::ListCronJobsRequest { name };
+        Box::pin(async move { decode_all(self.cron.list_cron_jobs(request).await?.into_inner().cron_jobs) })
+    }
+
+    /// The backup policies of the cluster and its volumes.
+    pub fn backup_policies(&mut self) -> ResponseFuture<'_, BackupPolicies> {
+        Box::pin(async move {
+            let listed =
+                self.backups.list_backup_policies(pb::ListBackupPoliciesRequest {}).await?.into_inner();
+            Ok(BackupPolicies {
+                policies: decode_all(listed.policies)?,
+                unprotected: listed.unprotected_volumes,
+            })
+        })
     }
 
     /// The networks with these names, or all networks.

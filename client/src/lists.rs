@@ -27,6 +27,13 @@ pub async fn fetch_task_services(
     Ok(services.into_iter().map(|service| (service.id, service)).collect())
 }
 
+/// Removes the runs of cron jobs from a list of services.
+pub fn remove_runs(list: &mut pb::ListServicesResponse) {
+    let mut services = list.services.iter();
+    list.statuses.retain(|_| services.next().is_some_and(|service| service.run_of.is_none()));
+    list.services.retain(|service| service.run_of.is_none());
+}
+
 /// All nodes.
 pub async fn nodes(client: &mut Client) -> Result<BTreeMap<NodeId, Node>> {
     let response = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();

@@ -24,11 +24,17 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause between two attempts to reach the daemon.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The gRPC service whose calls are retried. Each of its requests is a single message.
-const RETRIED_SERVICE: &str = "/rswarm.v1.Control/";
-/// The methods of [`RETRIED_SERVICE`] that have a streaming response.
-const STREAMING_METHODS: [&str; 3] =
-    ["/rswarm.v1.Control/ExportVolume", "/rswarm.v1.Control/WatchService", "/rswarm.v1.Control/Logs"];
+/// The gRPC services whose calls are retried. Each of their requests is a single message.
+const RETRIED_SERVICES: [&str; 3] = ["/rswarm.v1.Control/", "/rswarm.v1.CronJobs/", "/rswarm.v1.Backups/"];
+/// The methods of [`RETRIED_SERVICES`] that have a streaming response.
+const STREAMING_METHODS: [&str; 6] = [
+    "/rswarm.v1.Control/ExportVolume",
+    "/rswarm.v1.Control/WatchService",
+    "/rswarm.v1.Control/Logs",
+    "/rswarm.v1.Backups/WatchBackup",
+    "/rswarm.v1.Backups/RestoreVolumeBackup",
+    "/rswarm.v1.Backups/VerifyVolumeBackup",
+];
 
 /// The age of the stalest response, if stale reads are allowed.
 pub type SharedResponseAge = Arc<Mutex<Option<Age>>>;
@@ -72,7 +78,7 @@ impl Service<http::Request<Body>> for RetryingChannel {
         if is_plan(path) {
             return Box::pin(send_checked(channel, request));
         }
-        if !path.starts_with(RETRIED_SERVICE) {
+        if !RETRIED_SERVICES.iter().any(|service| path.starts_with(service)) {
             return Box::pin(send_once(channel, request));
         }
         let ages = ages.filter(|_| is_read(path));

@@ -1,8 +1,10 @@
 //! Cluster metrics. Only the leader exports service metrics, so that sums over all nodes count nothing twice.
 
+use super::schedules;
 use super::text::{Kind, Labels, TextEncoder};
-use rswarm_control::model::PendingReason;
+use rswarm_client::BackupPolicies;
 use rswarm_control::model::legacy;
+use rswarm_control::model::{CronJob, PendingReason};
 use rswarm_control::problems::Kind as Problem;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::{Desired, Health, NodeStatus, Observed, UpdateState};
@@ -15,6 +17,8 @@ pub(super) struct Cluster {
     pub(super) status: pb::StatusResponse,
     pub(super) services: pb::ListServicesResponse,
     pub(super) tasks: Vec<pb::Task>,
+    pub(super) cron_jobs: Vec<CronJob>,
+    pub(super) backups: BackupPolicies,
 }
 
 /// A service's tasks whose desired state is running, counted by state.
@@ -62,6 +66,8 @@ impl Cluster {
     pub(super) fn add(&self, text: &mut TextEncoder, now_ms: u64) {
         self.add_services(text, now_ms);
         self.add_nodes(text);
+        schedules::add_cron_jobs(text, &self.cron_jobs);
+        schedules::add_backups(text, &self.backups);
         let counts = &self.status.problem_counts;
         let problems = Problem::ALL.iter().map(|kind| {
             let count = counts.get(kind.word()).copied().unwrap_or_default();

@@ -11,6 +11,7 @@ mod gateway;
 mod listen;
 mod machine;
 mod otlp;
+mod schedules;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -143,10 +144,13 @@ async fn fetch_cluster(client: &mut Client) -> Option<Cluster> {
     let requested = async {
         let status = client.status_without_headroom().await?;
         let services = pb::ListServicesRequest { without_tasks: true, ..Default::default() };
-        let services = client.control.list_services(services).await?.into_inner();
+        let mut services = client.control.list_services(services).await?.into_inner();
+        // Each run has a new name, which would start new series.
+        rswarm_client::lists::remove_runs(&mut services);
         let tasks = pb::ListTasksRequest { brief: true, ..Default::default() };
         let tasks = client.tasks(tasks).await?.tasks;
-        Ok::<_, rswarm_client::Error>(Cluster { status, services, tasks })
+        let (cron_jobs, backups) = (client.cron_jobs().await?, client.backup_policies().await?);
+        Ok::<_, rswarm_client::Error>(Cluster { status, services, tasks, cron_jobs, backups })
     };
     match timeout(CLUSTER_TIMEOUT, requested).await {
         Ok(Ok(cluster)) => Some(cluster),

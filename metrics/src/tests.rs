@@ -5,9 +5,11 @@ use super::machine::{Filesystem, Machine, ProcFiles};
 use super::text::{Format, MetricSubset};
 use super::{Containers, MetricsSnapshot};
 use expect_test::expect_file;
-use rswarm_client::Container;
+use rswarm_client::{BackupPolicies, Container};
 use rswarm_control::assignment::AssignedTask;
+use rswarm_control::model::{BackupPolicy, BackupResult, CronJob, Mode, ServiceSpec, StoredSnapshot};
 use rswarm_control::model::{ContainerSpec, Desired, Slot, TaskSpec};
+use rswarm_control::time::WallTime;
 use rswarm_control::{ServiceId, TaskId};
 use rswarm_proto::v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
@@ -151,7 +153,49 @@ fn cluster() -> Cluster {
         task(pb::Observed::Pending, pb::Desired::Running),
         task(pb::Observed::Failed, pb::Desired::Shutdown),
     ];
-    Cluster { status, services, tasks }
+    Cluster { status, services, tasks, cron_jobs: vec![cron_job()], backups: backups() }
+}
+
+fn cron_job() -> CronJob {
+    let job = ServiceSpec {
+        name: "report".into(),
+        labels: Default::default(),
+        mode: Mode::GlobalJob { deadline: Default::default() },
+        task: Default::default(),
+        update: Default::default(),
+        rollback: Default::default(),
+        endpoint: Default::default(),
+        depends_on: Default::default(),
+        optional_dependencies: Default::default(),
+        spelling: None,
+    };
+    let wire = pb::CronJob {
+        name: job.name.clone(),
+        spec: Some((&rswarm_control::model::CronSpec::default()).into()),
+        job: Some((&job).into()),
+        next_ms: Some(NOW_MS + 500),
+        succeeded: 4,
+        failed: 3,
+        missed: 2,
+        skipped: 1,
+        last_success_ms: Some(NOW_MS - 9500),
+        ..Default::default()
+    };
+    wire.try_into().expect("a valid cron job")
+}
+
+/// The cluster has never been backed up, and the last backup of `db` reached one of its destinations.
+fn backups() -> BackupPolicies {
+    let last = Some(BackupResult {
+        started_at: WallTime(NOW_MS - 7500),
+        error: "the destination is full".into(),
+        stored: vec![StoredSnapshot { total_bytes: 900, sent_bytes: 70, ..Default::default() }],
+        ..Default::default()
+    });
+    let next = Some(WallTime(NOW_MS + 2500));
+    let db =
+        BackupPolicy { volume: "db".into(), next, last_stored: last.clone(), last, ..Default::default() };
+    BackupPolicies { policies: vec![BackupPolicy::default(), db], unprotected: vec!["cache".into()] }
 }
 
 fn status() -> pb::StatusResponse {

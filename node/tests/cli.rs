@@ -68,10 +68,51 @@ fn only_read_commands_accept_the_stale_flag() {
     let fake = Fake::start();
     expect![[r#"
         --- stderr
-        Error: --stale only applies to listing or inspecting nodes, services, tasks, networks, secrets, configs and stacks
+        Error: --stale only applies to listing or inspecting nodes, services, tasks, networks, secrets, configs, stacks, cron jobs and backup policies
         --- exit 2
     "#]]
     .assert_eq(&transcript(&fake, &["--stale", "service", "rm", "web"]));
+}
+
+#[test]
+fn a_backup_is_awaited_across_leader_changes_and_fails_if_any_destination_does() {
+    let fake = Fake::start();
+    expect![[r"
+        Stored snapshot 01234567 in node:n2: 2MB, 3kB sent.
+        Backed up volume `db` in 2s; its writers were paused for 13ms.
+        --- stderr
+        db: uploading, 50% of 2MB
+        --- exit 0
+    "]]
+    .assert_eq(&transcript(&fake, &["volume", "backup", "run", "db"]));
+    expect![[r"
+        Stored snapshot 01234567 in node:n2: 2MB, 3kB sent.
+        --- stderr
+        Error: the backup of the cluster failed: node:n3 is full\u001b[2J
+        --- exit 1
+    "]]
+    .assert_eq(&transcript(&fake, &["backup", "run"]));
+}
+
+#[test]
+fn a_list_of_snapshots_fails_if_a_destination_cannot_be_read() {
+    assert_eq!(
+        transcript(&Fake::start(), &["volume", "backup", "ls", "-q", "db"]),
+        "01234567\n--- stderr\nError: the list is incomplete: node:n3 is down\n--- exit 1\n"
+    );
+}
+
+#[test]
+fn ambiguous_backup_commands_are_rejected() {
+    let fake = Fake::start();
+    for args in [
+        &["backup"][..],
+        &["backup", "-o-", "--images"],
+        &["backup", "--images", "run"],
+        &["volume", "backup", "rm", ""],
+    ] {
+        assert_eq!(rswarm(fake.socket(), args).status.code(), Some(2), "{args:?}");
+    }
 }
 
 #[test]

@@ -81,6 +81,8 @@ fn objects(snapshot: &Snapshot) -> Objects {
     objects.extend(snapshot.nodes.iter().map(|(id, node)| (format!("node/{id}"), to_json(node))));
     objects.extend(snapshot.services.iter().map(|(id, service)| (format!("service/{id}"), to_json(service))));
     objects.extend(snapshot.tasks.iter().map(|(id, task)| (format!("task/{id}"), to_json(task))));
+    objects.extend(snapshot.cron_jobs.iter().map(|(name, job)| (format!("job/{name}"), to_json(job))));
+    objects.insert("backups".into(), to_json(&snapshot.backups));
     // The keys sort in event order.
     let key = |(index, position): &EventPosition| format!("event/{index:012}.{position:04}");
     objects.extend(snapshot.events.iter().map(|(at, event)| (key(at), to_json(event))));

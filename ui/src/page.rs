@@ -23,6 +23,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/now.js", SCRIPT, include_str!("page/now.js")),
     ("/object.js", SCRIPT, include_str!("page/object.js")),
     ("/part.js", SCRIPT, include_str!("page/part.js")),
+    ("/schedules.js", SCRIPT, include_str!("page/schedules.js")),
     ("/words.js", SCRIPT, include_str!("page/words.js")),
 ];
 

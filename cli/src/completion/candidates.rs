@@ -151,6 +151,18 @@ async fn find(cx: &Context, kinds: &str, names: &mut BTreeSet<String>) -> Result
             names.extend(found.into_iter().map(|(content, _)| content.name));
         }
     }
+    // These come last, because an older daemon rejects them.
+    if kinds.contains("CRON_JOB") {
+        for job in client.cron_jobs().await? {
+            let runs = job.history.into_iter().filter(|run| kinds.contains("RUN") && run.service.is_some());
+            names.extend(runs.map(|run| run.name).chain([job.name]));
+        }
+    }
+    if kinds == "VOLUME" {
+        let listed = client.backup_policies().await?;
+        let volumes = listed.policies.into_iter().map(|policy| policy.volume);
+        names.extend(volumes.filter(|name| !name.is_empty()).chain(listed.unprotected));
+    }
     Ok(())
 }
 
@@ -191,6 +203,8 @@ mod tests {
             ("rswarm config update ", "CONFIG"),
             ("rswarm exec -it ", "TASK"),
             ("rswarm logs ", "SERVICE|TASK"),
+            ("rswarm cron update ", "CRON_JOB"),
+            ("rswarm volume backup run ", "VOLUME"),
             ("rswarm node ps ", "NODE"),
             ("rswarm image rm ", "IMAGE"),
             ("rswarm stack rm shop ", "STACK"),

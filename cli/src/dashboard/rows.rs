@@ -126,7 +126,8 @@ fn kind(name: &str) -> &'static str {
 
 fn event(event: &Event, snapshot: &Snapshot, now_ms: u64) -> Row {
     let node = snapshot.nodes.get(&event.node).map_or(event.node.as_str(), |node| node.name.as_str());
-    let is_bad = ["reject", "orphan", "health_status: unhealthy"].contains(&event.action.as_str());
+    let is_bad =
+        ["fail", "miss", "reject", "orphan", "health_status: unhealthy"].contains(&event.action.as_str());
     let what = format!("{} {}", event.kind, event.action);
     Row {
         // Containers belong to tasks.
@@ -146,7 +147,7 @@ fn event(event: &Event, snapshot: &Snapshot, now_ms: u64) -> Row {
 }
 
 fn services(snapshot: &Snapshot) -> impl Iterator<Item = Row> {
-    snapshot.services.iter().map(|(id, service)| {
+    snapshot.services.iter().filter(|(_, service)| !service.is_run).map(|(id, service)| {
         let tasks = match service.total {
             0 => format!("{}/{}", service.running, service.desired),
             total => format!("{}/{total} completed", service.completed),

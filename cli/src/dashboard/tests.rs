@@ -39,6 +39,8 @@ fn sample_snapshot() -> Snapshot {
         message: "exitCode=1, error=\x1b[2Jout of memory".into(),
     };
     Snapshot {
+        cron_jobs: Default::default(),
+        backups: Vec::new(),
         cluster: Cluster {
             node: "n1".into(),
             problems: 2,

@@ -1,5 +1,6 @@
 //! The output of commands: values, templates, tables, lists and progress.
 
+pub(crate) mod backup_progress;
 pub mod filter;
 pub mod inspect;
 pub mod listing;

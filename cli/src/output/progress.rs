@@ -7,7 +7,7 @@ use std::io::{self, Write};
 /// Draws lines over the previous ones.
 #[derive(Debug)]
 pub struct ProgressDisplay {
-    is_terminal: bool,
+    pub(super) is_terminal: bool,
     width: usize,
     drawn_lines: Vec<String>,
 }

@@ -8,6 +8,9 @@ pub use rswarm_system::wall_clock::now_ms;
 
 use jiff::Timestamp;
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
+use rswarm_control::model::Schedule;
+use rswarm_control::time::WallTime;
+use rswarm_formats::docker::schedules::timezone;
 use std::time::Duration;
 
 /// Parses a time or a duration before `now_ms`, into milliseconds since the Unix epoch. A time without a zone is local.
@@ -34,6 +37,24 @@ fn utc_offset_seconds(zone: &TimeZone, wall_ms: u64) -> i32 {
 /// A rough age, such as `3 minutes ago`, from two times in milliseconds since the Unix epoch.
 pub fn format_time_ago(at_ms: u64, now_ms: u64) -> String {
     format!("{} ago", humanize_duration(Duration::from_millis(now_ms.saturating_sub(at_ms))))
+}
+
+/// A rough age within a sentence, such as `about an hour ago`.
+pub fn format_age(at: WallTime, now_ms: u64) -> String {
+    format_time_ago(at.0, now_ms).to_lowercase()
+}
+
+/// A schedule with its zone, such as `30 2 * * * (Europe/Berlin)`.
+pub fn format_schedule(schedule: &Schedule) -> String {
+    match schedule.expressions.as_slice() {
+        [] => "only on request".into(),
+        all => format!("{} ({})", all.join("; "), timezone(schedule)),
+    }
+}
+
+/// A time in the zone of a schedule, such as `Sat 2027-03-27 02:30:00 CET`.
+pub fn format_scheduled(schedule: &Schedule, at: WallTime) -> String {
+    rswarm_control::schedule::format_in_zone(schedule, at, "%a %Y-%m-%d %H:%M:%S %Z")
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use clap::Command;
 pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ("Cluster", &["init", "join", "join-token", "leave", "rejoin", "update", "ca", "backup", "restore"]),
     ("Monitoring", &["status", "doctor", "why", "inspect", "events", "version", "ui", "dashboard"]),
-    ("Objects", &["service", "node", "network", "volume", "secret", "config", "http"]),
+    ("Objects", &["service", "cron", "node", "network", "volume", "secret", "config", "http"]),
     (
         "Containers",
         &[
@@ -46,7 +46,13 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
         ],
     ),
     ("attach", &["rswarm attach web.1"]),
-    ("backup", &["rswarm backup -o cluster.backup"]),
+    (
+        "backup",
+        &[
+            "rswarm backup -o cluster.backup",
+            "rswarm backup set --schedule @daily --to s3://backups/prod --credentials backup",
+        ],
+    ),
     (
         "build",
         &[
@@ -68,6 +74,12 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
     ("context create", &["rswarm context create prod ssh://root@n1"]),
     ("context docker", &["rswarm context docker"]),
     ("cp", &["rswarm cp web.1:/etc/nginx/nginx.conf .", "rswarm cp page.html web.1:/usr/share/nginx/html/"]),
+    (
+        "cron create",
+        &["rswarm cron create --name report --schedule '30 2 * * *' --timezone Europe/Berlin reports:1"],
+    ),
+    ("cron logs", &["rswarm cron logs -f report", "rswarm cron logs report-20270327-0230"]),
+    ("cron update", &["rswarm cron update --schedule @hourly --image reports:2 report"]),
     ("dashboard", &["rswarm dashboard"]),
     ("doctor", &["rswarm doctor", "rswarm doctor --bundle support.tar.gz"]),
     ("down", &["rswarm down", "rswarm down --volumes -p shop"]),
@@ -150,6 +162,14 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
     ("ui", &["rswarm ui", "rswarm ui --port 8080 --no-open"]),
     ("up", &["rswarm up", "rswarm up --build", "rswarm up -f compose.yaml -f production.yaml -p shop"]),
     ("update", &["rswarm update --task-history-limit 3"]),
+    ("volume backup ls", &["rswarm volume backup ls", "rswarm volume backup ls db"]),
+    (
+        "volume backup set",
+        &[
+            "rswarm volume backup set db --schedule @hourly --to node:n2",
+            "rswarm volume backup set db --to s3://backups/prod --credentials backup --keep-daily 14",
+        ],
+    ),
     ("volume create", &["rswarm volume create db"]),
     ("why", &["rswarm why web.1", "rswarm why n2"]),
 ];

@@ -9,6 +9,7 @@ mod tips;
 
 pub use names::{ALIASES, expand_alias};
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::error::Error;
 use clap::{Command, Parser};
 use std::ffi::OsString;
@@ -30,6 +31,15 @@ pub fn parse<P: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<P, E
     let parsed = found
         .and_then(|mut found| P::from_arg_matches_mut(&mut found).map_err(|error| error.format(&mut root)));
     parsed.map_err(|error| tips::replace(without_flag_values(error, &plain, &args), &plain, &args))
+}
+
+/// A parser for an enum of the model, given its variants and their names.
+pub(crate) fn one_of<T: Copy + Send + Sync>(
+    all: &'static [T],
+    name: fn(T) -> &'static str,
+) -> impl TypedValueParser<Value = T> {
+    PossibleValuesParser::new(all.iter().copied().map(name))
+        .try_map(move |text| all.iter().copied().find(|value| name(*value) == text).ok_or("unknown value"))
 }
 
 /// Regenerates the error or help without flag values, which would show as `--detach[=<DETACH>]`.

@@ -51,10 +51,7 @@ impl Inspect {
 
 /// Formats a service for `--pretty`. `names` maps network IDs to names.
 fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<String, std::fmt::Error> {
-    let named = |network: &NetworkId| {
-        let id = network.to_string();
-        names.get(&id).cloned().unwrap_or(id)
-    };
+    let named = |network| network_name(network, names);
     let mut text = String::new();
     let out = &mut text;
     let (spec, task) = (&service.spec, &service.spec.task);
@@ -87,8 +84,36 @@ fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<
     }
     update_config(out, "Update", &spec.update)?;
     update_config(out, "Rollback", &spec.rollback)?;
+    write_task(out, task, names)?;
+    for (network, aliases) in &service.spec.endpoint.aliases {
+        for alias in aliases {
+            writeln!(out, "Alias:\t\t{alias} on {}", named(network))?;
+        }
+    }
+    for (network, address) in &task.addresses {
+        writeln!(out, "Address:\t{address} on {}", named(network))?;
+    }
+    for (network, vip) in &service.endpoint.vips {
+        writeln!(out, "Virtual IP:\t{vip} on {}", named(network))?;
+    }
+    writeln!(out, "Endpoint Mode:\t{}", service.spec.endpoint.mode.name())?;
+    if !service.endpoint.ports.is_empty() {
+        writeln!(out, "Ports:")?;
+    }
+    for port in &service.endpoint.ports {
+        writeln!(out, " PublishedPort = {}\n  Protocol = {}", port.published, port.protocol)?;
+        writeln!(out, "  TargetPort = {}\n  PublishMode = {}", port.target, port.mode.name())?;
+        if let Some(address) = port.host_ip {
+            writeln!(out, "  HostIP = {address}")?;
+        }
+    }
+    Ok(text)
+}
+
+/// Writes the template of a service's tasks. `names` maps network IDs to names.
+pub fn write_task(out: &mut String, task: &TaskSpec, names: &BTreeMap<String, String>) -> std::fmt::Result {
     write_placement(out, task)?;
-    write_restart_policy(out, service)?;
+    write_restart_policy(out, task)?;
     writeln!(out, "On Node Loss:\t{}", task.node_loss_policy().name())?;
     for container in &task.containers {
         writeln!(out, "ContainerSpec:\n Image:\t\t{}", container.pinned_image())?;
@@ -116,31 +141,13 @@ fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<
     write_resources(out, "Limits", &task.resources.limits)?;
     super::profile::write_pretty_limits(out, &task.resources.bounds)?;
     let host = task.is_on_host().then(|| HOST_NETWORK.to_owned());
-    let networks: Vec<String> = task.networks.iter().map(named).chain(host).collect();
-    writeln!(out, "Networks:\t{}", networks.join(" "))?;
-    for (network, aliases) in &service.spec.endpoint.aliases {
-        for alias in aliases {
-            writeln!(out, "Alias:\t\t{alias} on {}", named(network))?;
-        }
-    }
-    for (network, address) in &task.addresses {
-        writeln!(out, "Address:\t{address} on {}", named(network))?;
-    }
-    for (network, vip) in &service.endpoint.vips {
-        writeln!(out, "Virtual IP:\t{vip} on {}", named(network))?;
-    }
-    writeln!(out, "Endpoint Mode:\t{}", service.spec.endpoint.mode.name())?;
-    if !service.endpoint.ports.is_empty() {
-        writeln!(out, "Ports:")?;
-    }
-    for port in &service.endpoint.ports {
-        writeln!(out, " PublishedPort = {}\n  Protocol = {}", port.published, port.protocol)?;
-        writeln!(out, "  TargetPort = {}\n  PublishMode = {}", port.target, port.mode.name())?;
-        if let Some(address) = port.host_ip {
-            writeln!(out, "  HostIP = {address}")?;
-        }
-    }
-    Ok(text)
+    let networks: Vec<String> = task.networks.iter().map(|id| network_name(id, names)).chain(host).collect();
+    writeln!(out, "Networks:\t{}", networks.join(" "))
+}
+
+fn network_name(network: &NetworkId, names: &BTreeMap<String, String>) -> String {
+    let id = network.to_string();
+    names.get(&id).cloned().unwrap_or(id)
 }
 
 fn write_placement(out: &mut String, task: &TaskSpec) -> std::fmt::Result {
@@ -194,8 +201,8 @@ fn update_config(out: &mut String, which: &str, config: &UpdateConfig) -> std::f
     }
 }
 
-fn write_restart_policy(out: &mut String, service: &Service) -> std::fmt::Result {
-    let policy = &service.spec.task.restart;
+fn write_restart_policy(out: &mut String, task: &TaskSpec) -> std::fmt::Result {
+    let policy = &task.restart;
     let condition = policy.condition.name();
     writeln!(
         out,

@@ -20,11 +20,11 @@ pub struct Logs {
 }
 
 /// The options for the output of tasks.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct LogOptions {
     /// Follow log output
     #[arg(short, long)]
-    follow: bool,
+    pub follow: bool,
     /// Number of lines to show from the end of the logs, or `all`
     #[arg(short = 'n', long, value_name = "LINES", default_value = "all", value_parser = parse_tail)]
     tail: i64,
@@ -68,13 +68,18 @@ impl Logs {
 }
 
 impl LogOptions {
-    /// Prints the output of these services and tasks, in the order in which it arrives.
-    pub async fn print_all(&self, cx: &mut Context, of: &[String]) -> Result<()> {
+    /// All lines, without prefixes.
+    pub fn raw() -> Self {
+        Self { tail: -1, raw: true, ..Self::default() }
+    }
+
+    /// The request for these options, without its service or task.
+    pub fn request(&self) -> Result<pb::LogsRequest> {
         let moment = |text: &Option<String>| {
             let moment = text.as_deref().map(|text| parse_time_ms(text, now_ms())).transpose();
             moment.map_err(crate::failure::Failure::usage_error)
         };
-        let request = pb::LogsRequest {
+        Ok(pb::LogsRequest {
             of: String::new(),
             follow: self.follow,
             tail: self.tail,
@@ -82,7 +87,16 @@ impl LogOptions {
             until_ms: moment(&self.until)?.unwrap_or(0),
             stdout: true,
             stderr: true,
-        };
+        })
+    }
+
+    pub fn printer(&self) -> LogPrinter<'_> {
+        LogPrinter { options: self, width: 0, parts: LineAssembler::default() }
+    }
+
+    /// Prints the output of these services and tasks, in the order in which it arrives.
+    pub async fn print_all(&self, cx: &mut Context, of: &[String]) -> Result<()> {
+        let request = self.request()?;
         let (mut client, mut streams) = (cx.client().await?, Vec::new());
         for of in of {
             let request = pb::LogsRequest { of: of.clone(), ..request.clone() };
@@ -100,21 +114,11 @@ impl LogOptions {
             };
             streams.push(stream.map(checked));
         }
-        let (mut streams, mut width, mut parts) = (select_all(streams), 0, LineAssembler::default());
+        let (mut streams, mut printer) = (select_all(streams), self.printer());
         while let Some(line) = streams.next().await.transpose()? {
-            if !line.note.is_empty() {
-                let note = cx.colorize(Color::Yellow, "Note:", &format!("Note: {}", line.note));
-                writeln!(cx.err, "{note}")?;
-                continue;
-            }
-            if let Some(line) = parts.join(line) {
-                self.print(cx, &line, &mut width)?;
-            }
+            printer.push(cx, line)?;
         }
-        for line in parts.into_partial_lines() {
-            self.print(cx, &line, &mut width)?;
-        }
-        Ok(())
+        printer.finish(cx)
     }
 
     fn print(&self, cx: &mut Context, line: &pb::LogLine, width: &mut usize) -> Result<()> {
@@ -152,6 +156,29 @@ impl LogOptions {
         text.extend_from_slice(&line.line);
         text.push(b'\n');
         text
+    }
+}
+
+/// Prints the messages of log streams.
+pub struct LogPrinter<'a> {
+    options: &'a LogOptions,
+    width: usize,
+    parts: LineAssembler,
+}
+
+impl LogPrinter<'_> {
+    /// Prints a note, or a line once it is complete.
+    pub fn push(&mut self, cx: &mut Context, line: pb::LogLine) -> Result<()> {
+        if !line.note.is_empty() {
+            let note = cx.colorize(Color::Yellow, "Note:", &format!("Note: {}", line.note));
+            return Ok(writeln!(cx.err, "{note}")?);
+        }
+        self.parts.join(line).map_or(Ok(()), |line| self.options.print(cx, &line, &mut self.width))
+    }
+
+    /// Prints the lines whose end has not arrived.
+    pub fn finish(mut self, cx: &mut Context) -> Result<()> {
+        self.parts.into_partial_lines().try_for_each(|line| self.options.print(cx, &line, &mut self.width))
     }
 }
 

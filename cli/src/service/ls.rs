@@ -12,6 +12,9 @@ use rswarm_control::model::{PortMode, Service};
 pub struct Ls {
     #[command(flatten)]
     options: ListOptions,
+    /// Include the runs of cron jobs
+    #[arg(long)]
+    runs: bool,
 }
 
 /// The columns of the list of services.
@@ -40,7 +43,10 @@ impl Ls {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         check(&self.options)?;
         let mut client = cx.client().await?;
-        let response = client.services(&[]).await?;
+        let mut response = client.services(&[]).await?;
+        if !self.runs {
+            rswarm_client::lists::remove_runs(&mut response);
+        }
         print(cx, &mut client, response, self.options).await
     }
 }

@@ -25,6 +25,28 @@ use std::sync::Arc;
 pub struct Update {
     /// Name, ID or ID prefix
     service: String,
+    /// Allow constraints to move tasks away from a host path or device that they use
+    #[arg(long)]
+    abandon_data: bool,
+    /// Replace the tasks even if nothing else changed
+    #[arg(long)]
+    force: bool,
+    /// Roll back to the previous spec, without other changes
+    #[arg(long)]
+    rollback: bool,
+    #[command(flatten)]
+    dry: DryRun,
+    #[command(flatten)]
+    wait: wait::WaitOptions,
+    #[command(flatten)]
+    registry: RegistryOptions,
+    #[command(flatten)]
+    changes: SpecChanges,
+}
+
+/// The options that change a service's spec.
+#[derive(Debug, clap::Args)]
+pub struct SpecChanges {
     /// Image to run
     #[arg(long)]
     image: Option<String>,
@@ -55,9 +77,6 @@ pub struct Update {
     /// Remove a constraint
     #[arg(long, value_name = "KEY==VALUE")]
     constraint_rm: Vec<Constraint>,
-    /// Allow constraints to move tasks away from a host path or device that they use
-    #[arg(long)]
-    abandon_data: bool,
     #[command(flatten)]
     rules: PlacementChanges,
     #[command(flatten)]
@@ -90,51 +109,26 @@ pub struct Update {
     /// Detach from a network
     #[arg(long, value_name = "NETWORK")]
     network_rm: Vec<String>,
-    /// Replace the tasks even if nothing else changed
-    #[arg(long)]
-    force: bool,
-    /// Roll back to the previous spec, without other changes
-    #[arg(long)]
-    rollback: bool,
     #[command(flatten)]
     dependencies: super::dependencies::DependsOnChanges,
     #[command(flatten)]
     common: CommonOptions,
     #[command(flatten)]
-    dry: DryRun,
-    #[command(flatten)]
     health_options: HealthOptions,
-    #[command(flatten)]
-    wait: wait::WaitOptions,
-    #[command(flatten)]
-    registry: RegistryOptions,
 }
 
 impl Update {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let (name, wait, dry) = (self.service.clone(), self.wait.clone(), self.dry.clone());
-        let abandon_data = self.abandon_data;
-        if self.rollback {
+        let Self { service: name, abandon_data, force, rollback, dry, wait, registry, changes } = self;
+        if rollback {
             return super::revisions::roll_back(cx, &name, None, abandon_data, &dry, &wait).await;
         }
         let what = || format!("cannot update `{name}`");
-        let registry = self.registry.clone();
         let mut client = cx.client().await?;
         let service = find(&mut client, &name).await.with_context(what)?;
         let mut spec = service.spec.clone();
-        let mut absent =
-            NetworkArg::update_networks(&mut client, &self.network_add, &self.network_rm, &mut spec)
-                .await
-                .with_context(what)?;
-        if spec.task.networks.is_empty() && !spec.task.is_on_host() {
-            let failure = Failure::general("the service must be attached to at least one network");
-            return Err(failure.with_help("add another network with --network-add")).with_context(what);
-        }
-        let task = Arc::make_mut(&mut spec.task);
-        task.addresses.retain(|network, _| task.networks.contains(network));
-        absent.extend(self.removal_warnings(&spec));
-        self.apply(&mut spec).with_context(what)?;
-        cx.print_warnings(&absent)?;
+        changes.update_spec(cx, &mut client, &mut spec).await.with_context(what)?;
+        Arc::make_mut(&mut spec.task).force += u64::from(force);
         let request = pb::UpdateServiceRequest { abandon_data, ..build_request(&service, &spec) };
         if dry.is_enabled() {
             return dry.print_plan(cx, &mut client, What::UpdateService(request)).await.with_context(what);
@@ -146,6 +140,29 @@ impl Update {
         writeln!(cx.out, "{name}")?;
         cx.out.flush()?;
         wait::wait_for_update(cx, &mut client, &name, &updated, &wait).await
+    }
+}
+
+impl SpecChanges {
+    /// Applies the options, and warns about those that remove nothing.
+    pub async fn update_spec(
+        self,
+        cx: &mut Context,
+        client: &mut Client,
+        spec: &mut ServiceSpec,
+    ) -> Result<()> {
+        let mut absent =
+            NetworkArg::update_networks(client, &self.network_add, &self.network_rm, spec).await?;
+        if spec.task.networks.is_empty() && !spec.task.is_on_host() {
+            let failure = Failure::general("the service must be attached to at least one network");
+            return Err(failure.with_help("add another network with --network-add").into());
+        }
+        let task = Arc::make_mut(&mut spec.task);
+        task.addresses.retain(|network, _| task.networks.contains(network));
+        absent.extend(self.removal_warnings(spec));
+        self.apply(spec)?;
+        cx.print_warnings(&absent)?;
+        Ok(())
     }
 
     /// Warnings about attempts to remove settings that the spec does not have.
@@ -209,7 +226,6 @@ impl Update {
         let task = Arc::make_mut(&mut spec.task);
         update_list(&mut task.placement.constraints, &self.constraint_rm, self.constraint_add);
         self.rules.apply(task);
-        task.force += u64::from(self.force);
         if self.image.is_some() {
             // The platforms belong to the previous image; the daemon looks up those of the new one.
             task.placement.platforms.clear();
@@ -294,7 +310,7 @@ mod tests {
         let argv = ["update"].into_iter().chain(argv.iter().copied()).chain(["web"]);
         let mut spec = samples::sample_service("web").spec;
         let update: Update = arguments(argv).expect("it parses");
-        update.apply(&mut spec).map_err(|error| error.to_string())?;
+        update.changes.apply(&mut spec).map_err(|error| error.to_string())?;
         Ok(spec)
     }
 
@@ -308,7 +324,7 @@ mod tests {
         let options = "--image rswarm/demo:2 --args 'serve --slow' --env-add B=2 --env-add A=9 --label-rm tier \
                        --label-add x=1 --constraint-rm node.labels.disk==ssd \
                        --constraint-add node.role==worker --publish-add 8080:81 --mount-rm /data \
-                       --mount-add type=tmpfs,target=/tmp,tmpfs-size=1m --force --replicas 5";
+                       --mount-add type=tmpfs,target=/tmp,tmpfs-size=1m --replicas 5";
         let options = short::split(options).expect("closed quotes");
         let spec = updated(&options.iter().map(String::as_str).collect::<Vec<_>>()).expect("it applies");
         let container = &spec.task.containers[0];
@@ -322,7 +338,6 @@ mod tests {
         assert_eq!(spec.endpoint.ports.len(), 1);
         assert_eq!(spec.endpoint.ports[0].target, 81);
         assert_eq!(container.mounts.len(), 1);
-        assert_eq!(spec.task.force, 1);
         assert_eq!(spec.mode.replicas(), Some(5));
     }
 
@@ -335,9 +350,8 @@ mod tests {
 
     #[test]
     fn options_that_remove_nothing_are_named() {
-        let update = |argv: &[&str]| -> Update {
-            arguments(["update"].iter().chain(argv).chain(&["web"])).expect("it parses")
-        };
+        let update =
+            |argv: &[&str]| -> SpecChanges { arguments(["update"].iter().chain(argv)).expect("it parses") };
         let spec = samples::sample_service("web").spec;
         let there =
             ["--env-rm=A", "--label-rm=tier", "--mount-rm=/data/", "--constraint-rm=node.labels.disk==ssd"];
@@ -381,7 +395,7 @@ mod tests {
         let mut change = |argv: &[&str]| {
             let argv = ["update"].into_iter().chain(argv.iter().copied()).chain(["web"]);
             let update: Update = arguments(argv).expect("it parses");
-            update.apply(&mut spec).map_err(|error| error.to_string())?;
+            update.changes.apply(&mut spec).map_err(|error| error.to_string())?;
             Ok::<_, String>(spec.endpoint.allow.iter().map(ToString::to_string).collect::<Vec<_>>())
         };
         let both = ["api:80/tcp", "probe"].map(ToOwned::to_owned).to_vec();

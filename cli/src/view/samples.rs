@@ -102,6 +102,7 @@ pub fn sample_service(name: &str) -> Service {
         revision: 1,
         previous: Vec::new(),
         spec_version: 1,
+        run_of: None,
         version_since: CREATED_AT,
         expired_at: None,
         endpoint: Endpoint {

@@ -6,6 +6,7 @@ mod events;
 mod history;
 mod node;
 mod poll_interval;
+mod schedules;
 mod service;
 mod task;
 mod task_cache;
@@ -13,13 +14,14 @@ mod task_cache;
 pub use events::{Event, EventFeed, EventPosition};
 pub use history::{UsageSeries, fetch_usage_history};
 pub use node::Node;
+pub use schedules::{Backup, CronJob};
 pub use service::{Service, ServiceUpdate};
 pub use task::Task;
 pub use task_cache::TaskCache;
 
 use crate::service::hostnames::fetch_label_routes;
 use crate::{Failure, pb};
-use rswarm_client::{Client, SharedResponseAge, decode_all, decode_one};
+use rswarm_client::{BackupPolicies, Client, SharedResponseAge, decode_all, decode_one};
 use rswarm_control::model;
 use rswarm_proto::convert::Tasks;
 use serde::Serialize;
@@ -42,6 +44,10 @@ pub struct SnapshotResponses {
     pub routes: Vec<pb::RouteStatus>,
     /// All tasks.
     pub tasks: pb::ListTasksResponse,
+    /// All cron jobs.
+    pub cron_jobs: Vec<model::CronJob>,
+    /// The backup policies.
+    pub backups: BackupPolicies,
     /// The time since this state was last confirmed as current.
     pub staleness: Duration,
 }
@@ -78,9 +84,12 @@ impl SnapshotResponses {
         let services = client.control.list_services(brief).await?.into_inner();
         let routes = fetch_label_routes(client, &services.services).await;
         let tasks = cache.refresh(client, changed).await?;
+        // An older daemon has neither.
+        let cron_jobs = client.cron_jobs().await.unwrap_or_default();
+        let backups = client.backup_policies().await.unwrap_or_default();
         let age = *ages.lock().unwrap_or_else(PoisonError::into_inner);
         let unconfirmed = age.and_then(|age| age.staleness).unwrap_or_default();
-        Ok(Self { status, services, routes, tasks, staleness: unconfirmed })
+        Ok(Self { status, services, routes, tasks, cron_jobs, backups, staleness: unconfirmed })
     }
 }
 
@@ -97,6 +106,10 @@ pub struct Snapshot {
     pub services: BTreeMap<String, Service>,
     /// The tasks that have not exited, and the last failed task of each slot.
     pub tasks: BTreeMap<String, Task>,
+    /// The cron jobs, by name.
+    pub cron_jobs: BTreeMap<String, CronJob>,
+    /// The backups of the cluster and its volumes.
+    pub backups: Vec<Backup>,
     /// The recent events, oldest first.
     pub events: BTreeMap<EventPosition, Event>,
 }
@@ -171,7 +184,8 @@ impl Snapshot {
     /// # Errors
     /// If the daemon has another version and its responses cannot be decoded.
     pub fn new(responses: SnapshotResponses) -> rswarm_client::Result<Self> {
-        let SnapshotResponses { status, services, routes, tasks, staleness: unconfirmed } = responses;
+        let SnapshotResponses { status, services, routes, tasks, cron_jobs, backups, staleness: unconfirmed } =
+            responses;
         let (problems, count) = collect_problems(&status);
         let nodes: Vec<model::Node> = decode_all(status.nodes.clone())?;
         let of_services: Vec<model::Service> = decode_all(services.services)?;
@@ -202,6 +216,8 @@ impl Snapshot {
             services: service_views.collect(),
             tasks: task::visible_tasks(&of_tasks, &of_services, &lost),
             problems,
+            cron_jobs: cron_jobs.iter().map(|job| (job.name.clone(), CronJob::new(job))).collect(),
+            backups: schedules::backups(backups),
             events: BTreeMap::new(),
         })
     }

@@ -15,6 +15,9 @@ pub struct Service {
     pub name: String,
     /// The stack to which it belongs; may be empty.
     pub stack: String,
+    /// Whether it is the run of a cron job, which lists leave out.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_run: bool,
     /// The image's name, without its digest.
     pub image: String,
     /// `replicated`, `global`, `replicated-job` or `global-job`.
@@ -89,6 +92,7 @@ impl Service {
         Self {
             name: service.spec.name.clone(),
             stack: service.declaration.as_ref().map(|set| set.owner.clone()).unwrap_or_default(),
+            is_run: service.run_of.is_some(),
             image: container.map(|one| without_digest(&one.image).to_owned()).unwrap_or_default(),
             mode: service.spec.mode.name(),
             display_status,

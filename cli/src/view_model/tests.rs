@@ -25,7 +25,7 @@ fn responses(tasks: &[TaskModel]) -> SnapshotResponses {
             ..Default::default()
         }],
         tasks: pb::ListTasksResponse { tasks: tasks.iter().map(Into::into).collect(), ..Default::default() },
-        staleness: Duration::ZERO,
+        ..Default::default()
     }
 }
 

@@ -1,6 +1,7 @@
 //! `rswarm volume`
 
 pub mod adopt;
+pub mod backup;
 pub mod cluster;
 pub mod create;
 pub mod dismiss;
@@ -15,6 +16,7 @@ pub mod reset;
 pub mod restore;
 pub mod rm;
 pub mod snapshot;
+mod verify;
 
 use crate::{Context, IntoMessage, pb};
 use anyhow::Result;
@@ -30,6 +32,8 @@ group! {
         Rm(rm::Rm),
         Prune(prune::Prune),
         Snapshot(snapshot::Snapshot),
+        #[command(subcommand)]
+        Backup(backup::BackupCommand),
         Restore(restore::Restore),
         Move(relocate::Move),
         Adopt(adopt::Adopt),

@@ -9,6 +9,7 @@ pub mod lists;
 pub mod network;
 pub mod node;
 pub mod read;
+pub mod schedules;
 pub mod service;
 pub mod spelling;
 pub mod task;

@@ -79,6 +79,7 @@ fn service() -> Service {
         revision: 1,
         previous: Vec::new(),
         spec_version: 1,
+        run_of: None,
         version_since: Timestamp(1),
         expired_at: None,
         endpoint: Endpoint { ports: vec![published], ..Endpoint::default() },

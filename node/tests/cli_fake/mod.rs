@@ -1,8 +1,10 @@
 //! A fake daemon with canned responses. The responses for a service depend on its name.
 
+mod backups;
 mod contents;
 
 use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::backups_server::BackupsServer;
 use rswarm_proto::v1::control_server::{Control, ControlServer};
 use rswarm_proto::v1::local_server::{Local, LocalServer};
 use std::path::{Path, PathBuf};
@@ -55,6 +57,7 @@ impl Fake {
                     let _ = ready.send(());
                     let server = tonic::transport::Server::builder()
                         .add_service(ControlServer::new(FakeDaemon(server_state.clone())))
+                        .add_service(BackupsServer::new(backups::FakeBackups::default()))
                         .add_service(LocalServer::new(FakeDaemon(server_state.clone())))
                         .serve_with_incoming(UnixListenerStream::new(listener));
                     tokio::select! {
@@ -140,6 +143,8 @@ macro_rules! unimplemented_rpcs {
         }
     )+};
 }
+
+use unimplemented_rpcs;
 
 fn service() -> pb::Service {
     let port = pb::PublishedPort {
@@ -491,6 +496,7 @@ impl Local for FakeDaemon {
     type PushImageStream = Stream<pb::ImageProgress>;
     type SaveImagesStream = Stream<pb::ImageChunk>;
     type ImportVolumeStream = Stream<pb::ImportVolumeProgress>;
+    type RestoreSnapshotStream = Stream<pb::RestoreSnapshotEvent>;
     type BackupStream = Stream<pb::BackupChunk>;
 
     async fn init(&self, request: Request<pb::InitRequest>) -> RpcResult<pb::InitResponse> {
@@ -632,6 +638,7 @@ impl Local for FakeDaemon {
         doctor(pb::MachineChecksRequest) -> pb::MachineChecks;
         backup(pb::BackupRequest) -> Self::BackupStream;
         restore(Streaming<pb::RestoreChunk>) -> pb::RestoreResponse;
+        restore_snapshot(pb::RestoreSnapshotRequest) -> Self::RestoreSnapshotStream;
         join(pb::JoinRequest) -> pb::JoinResponse;
         leave(pb::LeaveRequest) -> pb::LeaveResponse;
         prepare_shutdown(pb::PrepareShutdownRequest) -> pb::PrepareShutdownResponse;

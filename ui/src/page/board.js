@@ -1,8 +1,8 @@
 // The objects of the cluster, as the server last sent them.
 
 export const board = {
-  cluster: null, problems: [],
-  node: new Map(), service: new Map(), task: new Map(), event: new Map(),
+  cluster: null, problems: [], backups: [],
+  node: new Map(), service: new Map(), task: new Map(), event: new Map(), job: new Map(),
   // The tasks of each node and each service.
   on: new Map(), of: new Map(),
   // Nodes whose tasks or properties have changed since they were drawn.
@@ -15,7 +15,7 @@ let seen = '';
 const unread = [];
 
 function clear() {
-  for (const kind of ['node', 'service', 'task', 'event', 'on', 'of']) board[kind].clear();
+  for (const kind of ['node', 'service', 'task', 'event', 'job', 'on', 'of']) board[kind].clear();
   board.touched.clear();
 }
 

@@ -229,7 +229,7 @@ function save() {
 }
 
 function servicePicker(redraw) {
-  const all = [...board.service].sort(([, a], [, b]) => byName(a.name, b.name));
+  const all = [...board.service].filter(([, one]) => !one.is_run).sort(([, a], [, b]) => byName(a.name, b.name));
   const { items, find, more } = part('services', all, redraw, ([, one]) => one.name);
   return {
     title: 'Logs',

@@ -3,6 +3,7 @@ import { board } from './board.js';
 import { h } from './draw.js';
 import { eventRows } from './events.js';
 import { part } from './part.js';
+import { schedules } from './schedules.js';
 import { ago, byName, bytes, count, cpus, link, mood, table } from './words.js';
 
 // The maximum number of tasks that the map shows one by one.
@@ -19,7 +20,7 @@ let cells = 0;
 const rank = (object) => RANKS.indexOf(object.mood);
 
 function problem(one) {
-  const subject = one.name && h('b', {}, one.of === 'cluster' ? one.name : link(`${one.of}/${one.id}`, one.name));
+  const subject = one.name && h('b', {}, ['node', 'service'].includes(one.of) ? link(`${one.of}/${one.id}`, one.name) : one.name);
   return h('li', { class: one.severity },
     h('b', {}, `${one.severity}:`), subject, one.words, one.since_ms ? [' (for ', ago(one.since_ms), ')'] : '',
     h('div', { class: 'links soft' },
@@ -41,7 +42,7 @@ function problems() {
 }
 
 function services(redraw) {
-  const all = [...board.service];
+  const all = [...board.service].filter(([, one]) => !one.is_run);
   if (!all.length) return h('p', {}, 'There are no services yet. ', h('code', {}, 'rswarm service create --name web -p 8080:80 nginx'));
   const { items, find, more } = part('services', all, redraw, ([, one]) => `${one.name} ${one.image} ${one.stack} ${one.hostnames}`,
     ([, a], [, b]) => rank(a) - rank(b) || byName(a.name, b.name));
@@ -114,6 +115,7 @@ export function now(_, redraw) {
     content: [
       problems(),
       h('h2', {}, 'Services'), services(redraw),
+      schedules(redraw),
       h('h2', {}, 'Nodes and their tasks'), isComplete && map(redraw),
       h('h2', {}, 'Recent events'), eventRows([...board.event.values()].slice(-10).toReversed()),
     ],

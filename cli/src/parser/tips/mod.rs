@@ -283,7 +283,7 @@ mod tests {
             ("rswarm service ps -w web", "`rswarm dashboard`"),
             ("rswarm logs --previous web", "`rswarm logs TASK_ID`"),
             ("rswarm scale --replicas=3 web", "`rswarm service scale SERVICE=3`"),
-            ("rswarm service create --schedule @daily alpine", "systemd timer"),
+            ("rswarm service create --schedule @daily alpine", "`rswarm cron create"),
         ] {
             assert!(tip(line).contains(expected), "{line}: {}", tip(line));
         }

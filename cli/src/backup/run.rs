@@ -1,0 +1,73 @@
+//! Starts a backup and waits for its result.
+
+use super::policy::change;
+use super::text::{command, format_stored, label, subject};
+use crate::output::units::format_duration;
+use crate::waiting::{Retries, Waiting};
+use crate::{Client, Context, Failure, pb};
+use anyhow::{Context as _, Result};
+use pb::backup_event::What;
+use pb::change_backup_policy_request::{Action, Plain};
+use rswarm_client::decode_one;
+use rswarm_control::model::BackupResult;
+use std::io::Write as _;
+use std::time::Duration;
+use tonic::Status;
+
+/// Backs up a volume or the cluster, and fails unless every destination has the snapshot.
+pub async fn run(cx: &mut Context, volume: &str, waiting: &Waiting) -> Result<()> {
+    let mut client = cx.client().await?;
+    let started = change(cx, &mut client, volume, Action::Run(Plain {})).await;
+    let run = started.with_context(|| format!("cannot back up {}", subject(volume)))?.run;
+    if waiting.detach {
+        return Ok(writeln!(cx.out, "{}", label(volume))?);
+    }
+    let help = format!("the backup continues; stop it with `{}`", command("cancel", volume));
+    let result = waiting.limit(watch(cx, &mut client, volume, run), &help).await?;
+    for stored in &result.stored {
+        writeln!(cx.out, "Stored snapshot {}.", format_stored(stored))?;
+    }
+    if !result.error.is_empty() {
+        // A closed output must not hide the failure.
+        let _ = cx.out.flush();
+        return Err(
+            Failure::general(format!("the backup of {} failed: {}", subject(volume), result.error)).into()
+        );
+    }
+    let took = format_duration(result.finished_at.since(result.started_at));
+    let paused = match u64::try_from(result.paused.as_micros().div_ceil(1000)).unwrap_or(u64::MAX) {
+        0 => String::new(),
+        millis => format!("; its writers were paused for {}", format_duration(Duration::from_millis(millis))),
+    };
+    Ok(writeln!(cx.out, "Backed up {} in {took}{paused}.", subject(volume))?)
+}
+
+/// Shows the progress of a run until it has a result, and reconnects after a leader change.
+async fn watch(cx: &mut Context, client: &mut Client, volume: &str, run: u64) -> Result<BackupResult> {
+    let (mut display, mut retries) = (cx.new_progress(), Retries::default());
+    loop {
+        let status =
+            match client.backups.watch_backup(pb::WatchBackupRequest { volume: volume.into(), run }).await {
+                Err(status) => status,
+                Ok(mut events) => loop {
+                    let event = match events.get_mut().message().await {
+                        Ok(Some(event)) => event,
+                        Ok(None) => break Status::unavailable("the daemon closed the connection"),
+                        Err(status) => break status,
+                    };
+                    retries = Retries::default();
+                    match event.what {
+                        Some(What::Progress(progress)) => {
+                            display.show_backup(&mut cx.err, label(volume), &progress)?
+                        }
+                        Some(What::Result(result)) => {
+                            display.clear(&mut cx.err)?;
+                            return Ok(decode_one(result)?);
+                        }
+                        None => {}
+                    }
+                },
+            };
+        retries.wait(status.into()).await.context("the result of the backup is unknown")?;
+    }
+}

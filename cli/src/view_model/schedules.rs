@@ -1,0 +1,96 @@
+//! Cron jobs and backups in a snapshot.
+
+use super::DisplayStatus;
+use crate::backup::text;
+use crate::output::units::format_schedule;
+use rswarm_client::BackupPolicies;
+use rswarm_control::cron::next_start;
+use rswarm_control::model::{self, CronRunState};
+use serde::Serialize;
+
+const RESULTS_MAX: usize = 30;
+
+/// A cron job.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct CronJob {
+    name: String,
+    schedule: String,
+    /// `None` while it is suspended.
+    next_ms: Option<u64>,
+    /// The latest runs, oldest first.
+    runs: Vec<Run>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+struct Run {
+    at_ms: u64,
+    state: &'static str,
+    status: DisplayStatus,
+    message: String,
+    /// The ID of its service, while its logs are kept.
+    service: Option<String>,
+}
+
+/// The backups of a volume, or of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct Backup {
+    volume: String,
+    state: &'static str,
+    status: DisplayStatus,
+    last_ms: Option<u64>,
+    next_ms: Option<u64>,
+    bytes: u64,
+    destinations: String,
+    error: String,
+}
+
+impl CronJob {
+    pub(super) fn new(job: &model::CronJob) -> Self {
+        let runs = job.history[job.history.len().saturating_sub(RESULTS_MAX)..].iter().map(|run| Run {
+            at_ms: run.scheduled_at.0,
+            state: run.state.word(),
+            status: match run.state {
+                CronRunState::Queued => DisplayStatus::Waiting,
+                CronRunState::Running => DisplayStatus::Busy,
+                CronRunState::Succeeded => DisplayStatus::Good,
+                CronRunState::Failed | CronRunState::Missed => DisplayStatus::Bad,
+                CronRunState::Replaced | CronRunState::Skipped => DisplayStatus::Ended,
+            },
+            message: run.message.clone(),
+            service: run.service.map(|id| id.to_string()),
+        });
+        Self {
+            name: job.name.clone(),
+            schedule: format_schedule(&job.spec.schedule),
+            next_ms: next_start(job).map(|at| at.0),
+            runs: runs.collect(),
+        }
+    }
+}
+
+/// The policies, the failed ones first, and then the volumes without one.
+pub(super) fn backups(listed: BackupPolicies) -> Vec<Backup> {
+    let policies = listed.policies.iter().map(|policy| {
+        let error = policy.last.as_ref().map(|last| last.error.clone()).unwrap_or_default();
+        let last = policy.last_stored.as_ref();
+        Backup {
+            volume: policy.volume.clone(),
+            state: text::state(policy),
+            status: match last {
+                _ if policy.run.is_some() => DisplayStatus::Busy,
+                _ if !error.is_empty() => DisplayStatus::Bad,
+                Some(_) if policy.suspended.is_empty() => DisplayStatus::Good,
+                _ => DisplayStatus::Waiting,
+            },
+            last_ms: last.map(|last| last.started_at.0),
+            next_ms: policy.next.map(|at| at.0),
+            bytes: last.and_then(|last| last.stored.first()).map_or(0, |stored| stored.total_bytes),
+            destinations: policy.spec.destinations.join(", "),
+            error,
+        }
+    });
+    let unprotected = |volume| Backup { volume, state: "unprotected", ..Backup::default() };
+    let mut all = Vec::from_iter(policies.chain(listed.unprotected.into_iter().map(unprotected)));
+    all.sort_by_key(|backup| backup.status);
+    all
+}

@@ -1,0 +1,62 @@
+//! Waiting for work that continues without the command, such as a backup or the run of a cron job.
+
+use crate::output::units::{format_duration, parse_duration};
+use crate::{ExitStatus, Failure};
+use anyhow::Result;
+use std::time::{Duration, Instant};
+use tonic::Code;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the cluster may be unreachable before a command stops waiting.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Whether and how long a command waits.
+#[derive(Debug, clap::Args)]
+pub struct Waiting {
+    /// Exit immediately instead of waiting
+    #[arg(short, long)]
+    pub detach: bool,
+    /// Maximum time to wait [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "detach")]
+    timeout: Option<Duration>,
+}
+
+impl Waiting {
+    /// Waits for `work`. Fails with `help` at the timeout or on Ctrl-C.
+    pub async fn limit<T>(&self, work: impl Future<Output = Result<T>>, help: &str) -> Result<T> {
+        let timeout = self.timeout.unwrap_or_default();
+        let failure = tokio::select! {
+            // Elsewhere a closed pipe counts as success, but here the result is still unknown.
+            done = work => match done {
+                Err(error) if crate::is_broken_pipe(&error) => Failure::general("the output was closed"),
+                done => return done,
+            },
+            () = tokio::time::sleep(timeout), if self.timeout.is_some() => {
+                Failure::new(ExitStatus::TimedOut, format!("no result after {}", format_duration(timeout)))
+            }
+            _ = tokio::signal::ctrl_c() => Failure::new(ExitStatus::Interrupted, "interrupted"),
+        };
+        Err(failure.with_help(help).into())
+    }
+}
+
+/// Consecutive failures of a call.
+#[derive(Debug, Default)]
+pub struct Retries {
+    since: Option<Instant>,
+}
+
+impl Retries {
+    /// Waits until the next attempt, if a leader change or a restart can explain the error.
+    pub async fn wait(&mut self, error: rswarm_client::Error) -> Result<(), Failure> {
+        use Code::{Aborted, Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
+        if !matches!(error.code, Aborted | Cancelled | DeadlineExceeded | Internal | Unavailable | Unknown) {
+            return Err(error.into());
+        }
+        if self.since.get_or_insert_with(Instant::now).elapsed() > LEADER_TIMEOUT {
+            return Err(Failure::new(ExitStatus::TimedOut, error.message).with_help("see `rswarm status`"));
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,63 @@
+//! Backups whose first two watches end without a result. The cluster's backup fails at one destination.
+
+use super::{RpcResult, Stream, ok, ok_stream, unimplemented_rpcs};
+use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::backup_event::What;
+use std::sync::atomic::{AtomicU32, Ordering};
+use tonic::{Request, Status};
+
+const SNAPSHOT: &str = "0123456789abcdef";
+
+#[derive(Default)]
+pub struct FakeBackups {
+    watches: AtomicU32,
+}
+
+#[tonic::async_trait]
+impl pb::backups_server::Backups for FakeBackups {
+    type WatchBackupStream = Stream<pb::BackupEvent>;
+    type RestoreVolumeBackupStream = Stream<pb::RestoreVolumeEvent>;
+    type VerifyVolumeBackupStream = Stream<pb::VerifyVolumeEvent>;
+
+    async fn change_backup_policy(
+        &self,
+        _: Request<pb::ChangeBackupPolicyRequest>,
+    ) -> RpcResult<pb::ChangeBackupPolicyResponse> {
+        ok(Default::default())
+    }
+
+    async fn watch_backup(
+        &self,
+        request: Request<pb::WatchBackupRequest>,
+    ) -> RpcResult<Self::WatchBackupStream> {
+        let (id, destination, total_bytes) = (SNAPSHOT.into(), "node:n2".into(), 2_000_000);
+        let what = match self.watches.fetch_add(1, Ordering::Relaxed) {
+            0 => {
+                What::Progress(pb::BackupProgress { step: "uploading".into(), bytes: 1_000_000, total_bytes })
+            }
+            1 => return Err(Status::unavailable("there is no leader")),
+            _ => What::Result(pb::BackupResult {
+                finished_at_ms: 2000,
+                paused_ns: 12_345_678,
+                error: if request.get_ref().volume.is_empty() { "node:n3 is full\x1b[2J" } else { "" }.into(),
+                stored: vec![pb::StoredSnapshot { destination, id, total_bytes, sent_bytes: 3000 }],
+                ..Default::default()
+            }),
+        };
+        ok_stream(vec![pb::BackupEvent { what: Some(what) }])
+    }
+
+    async fn list_backup_snapshots(
+        &self,
+        _: Request<pb::ListBackupSnapshotsRequest>,
+    ) -> RpcResult<pb::BackupSnapshots> {
+        let snapshot = pb::BackupSnapshot { id: SNAPSHOT.into(), time_ms: u64::MAX, ..Default::default() };
+        ok(pb::BackupSnapshots { snapshots: vec![snapshot], errors: vec!["node:n3 is down".into()] })
+    }
+
+    unimplemented_rpcs! {
+        list_backup_policies(pb::ListBackupPoliciesRequest) -> pb::ListBackupPoliciesResponse;
+        restore_volume_backup(pb::RestoreVolumeBackupRequest) -> Self::RestoreVolumeBackupStream;
+        verify_volume_backup(pb::VerifyVolumeBackupRequest) -> Self::VerifyVolumeBackupStream;
+    }
+}
