@@ -2,6 +2,7 @@
 //! Requests are rare, so each uses its own connection. Redirects are not followed.
 
 pub mod lab;
+pub mod progress;
 pub mod tcp;
 
 use anyhow::{Context as _, Result, anyhow};
@@ -111,7 +112,8 @@ impl HttpsClient {
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         // The task finishes once the response has been read or dropped.
         tokio::spawn(connection);
-        Ok(sender.send_request(request.map(Full::new)).await?)
+        let sent = request.extensions_mut().remove::<progress::SentBytes>().unwrap_or_default();
+        Ok(sender.send_request(request.map(|bytes| Full::new(progress::CountedBody { bytes, sent }))).await?)
     }
 
     async fn connect(&self, url: &Uri, host: &str, port: u16, is_tls: bool) -> Result<Box<dyn Stream>> {
