@@ -3,6 +3,7 @@
 pub mod command;
 pub mod drill;
 pub mod history;
+pub mod image;
 pub mod invariants;
 pub mod lab;
 pub mod process;

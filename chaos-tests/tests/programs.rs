@@ -6,10 +6,6 @@
 #[path = "machines/cluster.rs"]
 #[allow(dead_code, reason = "shared with other tests, which use other parts of it")]
 mod cluster;
-#[path = "machines/image.rs"]
-mod image;
-#[path = "machines/packages.rs"]
-mod packages;
 #[path = "programs/projects.rs"]
 mod projects;
 #[path = "programs/volumes.rs"]
@@ -20,7 +16,7 @@ use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
 use cluster::{Cluster, eventually, get, scenario};
-use packages::{DATA_DIR, package_files};
+use rswarm_chaos::image::packages::{self, DATA_DIR, package_files};
 
 const IMAGE: &str = "debian/programs:1";
 /// nginx writes no log, because its log directory does not exist.

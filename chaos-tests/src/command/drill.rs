@@ -181,8 +181,9 @@ fn soak(run: &Run, minutes: u64, out: &mut impl Write) -> Result<ExitCode> {
     let find = |name| drill::find(name).with_context(|| format!("no such drill: {name}"));
     let (last, pairs, operations) = (find(LAST)?, find(PAIRS.0)?, find(OPERATIONS.0)?);
     let lab = run.open(last.nodes, last.managers, None)?;
-    // Drills that limit the disk need a lab of their own.
-    let drills: Vec<&Drill> = drill::ALL.iter().filter(|drill| drill.disk.is_none()).collect();
+    // Drills that limit the disk or destroy the cluster need a lab of their own.
+    let drills: Vec<&Drill> =
+        drill::ALL.iter().filter(|drill| drill.disk.is_none() && !drill.destroys_lab).collect();
     eprintln!("soak, seed {seed}, for {minutes} min");
     let (mut reports, mut trials, mut is_last) = (Vec::new(), Trials::default(), false);
     for iteration in 0_u64.. {
@@ -241,11 +242,23 @@ impl Run {
         Ok(())
     }
 
+    fn check_drill(&self, drill: &Drill) -> Result<()> {
+        ensure!(!drill.destroys_lab || self.lab.is_none(), "it destroys its lab, so run it without --lab");
+        (drill.check_programs)()
+    }
+
     fn run(self, socket: PathBuf, out: &mut impl Write) -> Result<ExitCode> {
         self.check()?;
         watch_for_interrupts()?;
         let all = || drill::ALL.iter().filter(|drill| drill.for_clusters || !self.cluster).collect();
-        let drills: Vec<&Drill> = if self.all { all() } else { self.names.clone() };
+        let mut drills = Vec::new();
+        for drill in if self.all { all() } else { self.names.clone() } {
+            match self.check_drill(drill) {
+                Ok(()) => drills.push(drill),
+                Err(error) if self.all => eprintln!("skipping {}: {error:#}", drill.name),
+                Err(error) => return Err(error.context(format!("cannot run {}", drill.name))),
+            }
+        }
         let (mut reports, mut trials) = (Vec::new(), Trials::default());
         let done = self.run_drills(&drills, socket, &mut |report| {
             if self.json {
@@ -304,7 +317,7 @@ impl Run {
                     let (passed, done) = (report.passed(), completed_rounds(&report, rounds));
                     on_report(report)?;
                     // After a failure, the next drill gets a new lab so that leftover damage cannot affect it.
-                    if passed || self.lab.is_some() {
+                    if passed && !drill.destroys_lab || self.lab.is_some() {
                         open = Some(lab);
                     }
                     Ok(done)

@@ -4,8 +4,8 @@ use anyhow::{Context, Result};
 
 use super::phases::DrillContext;
 use super::{
-    DEFAULT_LOAD, Drill, clocks, containers, disks, http_updates, joins, machines, operations, overlap,
-    roots, stalls, updates, volumes,
+    DEFAULT_LOAD, Drill, backups, clocks, containers, disks, http_updates, joins, machines, operations,
+    overlap, roots, stalls, updates, volumes,
 };
 
 /// Most drills run on three managers and two workers, with the default load.
@@ -23,6 +23,8 @@ const fn drill(
         disk: None,
         for_clusters: false,
         needs_namespaces: None,
+        destroys_lab: false,
+        check_programs: || Ok(()),
         load: DEFAULT_LOAD,
         victims,
         inject,
@@ -283,6 +285,17 @@ pub const ALL: &[Drill] = &[
             "Ten volume moves lose no acknowledged row, even though the source, the target and the leader are each killed once.",
             no_nodes,
             volumes::move_under_load,
+        )
+    },
+    Drill {
+        nodes: 3,
+        destroys_lab: true,
+        check_programs: backups::check_programs,
+        ..drill(
+            "lose-everything",
+            "After all nodes are destroyed, backups in S3 bring PostgreSQL back on new ones, with every row from before the last backup.",
+            no_nodes,
+            backups::lose_everything,
         )
     },
 ];

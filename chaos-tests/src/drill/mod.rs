@@ -3,6 +3,7 @@
 //!
 //! A drill without load proves nothing, so it fails unless requests succeed both before and after the fault.
 
+mod backups;
 mod catalog;
 mod clocks;
 mod cluster;
@@ -59,6 +60,10 @@ pub struct Drill {
     pub for_clusters: bool,
     /// Why it cannot run on VM nodes, if it cannot.
     pub needs_namespaces: Option<&'static str>,
+    /// Whether it destroys the cluster. It then brings its own load, and needs a new lab for each trial.
+    pub destroys_lab: bool,
+    /// Fails if a third-party program that it needs is not installed.
+    pub check_programs: fn() -> Result<()>,
     load: Load,
     /// Chooses the nodes to inject faults into, before load is put on the others.
     victims: fn(&mut DrillContext<'_>) -> Result<Vec<String>>,

@@ -172,6 +172,10 @@ impl DrillContext<'_> {
             drill.nodes,
             drill.managers,
         );
+        if drill.destroys_lab {
+            self.round = 1;
+            return (drill.inject)(self);
+        }
         self.choose_victims(drill)?;
         self.set_up(can_enter_containers)?;
         let stop = Arc::new(AtomicBool::new(false));

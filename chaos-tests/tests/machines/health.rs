@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use crate::cluster::{
     self, Cluster, Task, container, demo_field, describe_tasks, eventually, get, in_netns, scenario,
 };
-use crate::image::{archive, entry};
 use anyhow::{Context, Result, ensure};
+use rswarm_chaos::image::{archive, entry};
 use serde_json::{Value, json};
 
 const CHECK: [&str; 6] =

@@ -7,7 +7,6 @@ mod clusters;
 mod compose;
 mod doctor;
 mod health;
-mod image;
 mod insight;
 mod manual;
 mod modes;

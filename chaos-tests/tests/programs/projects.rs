@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 
 use crate::cluster::{Cluster, daemons, eventually, get, in_netns, scenario};
-use crate::packages::{self, DATA_DIR, package_files};
 use crate::{IMAGE, PACKAGES, TOOLS};
+use rswarm_chaos::image::packages::{self, DATA_DIR, package_files};
 
 /// A project: its files, in which `@V` is the version, and commands for its services.
 struct Project {

@@ -8,7 +8,7 @@ use std::thread;
 use anyhow::{Result, ensure};
 
 use crate::cluster::{Cluster, eventually, scenario};
-use crate::packages::{self, DATA_DIR, package_files};
+use rswarm_chaos::image::packages::{self, DATA_DIR, package_files};
 
 const IMAGE: &str = "debian/postgres:1";
 const PACKAGES: [(&str, &str); 2] = [("postgresql-1*", "postgresql"), ("postgresql-client-1*", "postgresql")];

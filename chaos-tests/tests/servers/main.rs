@@ -7,19 +7,16 @@
 #[path = "../machines/cluster.rs"]
 #[allow(dead_code, reason = "shared with other tests, which use other parts of it")]
 mod cluster;
-#[path = "../machines/image.rs"]
-mod image;
 mod lifecycle;
 mod load;
 mod machines;
-#[path = "../machines/packages.rs"]
-mod packages;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use load::Client;
 use machines::{Machines, NODES};
+use rswarm_chaos::image::{self, packages};
 use rswarm_chaos::lab::vm::debian::PRIVATE_SERVER;
 use tar::EntryType;
 

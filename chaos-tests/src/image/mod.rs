@@ -1,4 +1,6 @@
-//! Builds image archives for tests.
+//! Builds image archives for tests and drills.
+
+pub mod packages;
 
 use anyhow::Result;
 use serde_json::{Value, json};

@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use serde_json::json;
 use tar::EntryType;
 
-use super::image::{archive, entry};
+use super::{archive, entry};
 
 /// The directory of the database's files.
 pub const DATA_DIR: &str = "/var/lib/postgresql/data";
