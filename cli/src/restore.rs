@@ -5,6 +5,7 @@ use super::init::join_command;
 use super::node::AvailabilityArg;
 use super::prompt::prompt_user;
 use super::start::{DaemonOptions, ensure_daemon};
+use crate::backup_source::read_credentials;
 use crate::output::units;
 use crate::{Context, Failure, failure_from_status, pb};
 use anyhow::{Context as _, Result};
@@ -12,7 +13,7 @@ use rswarm_proto::backup::{Preamble, key::BackupKey};
 use rswarm_proto::v1::store::BackupHeader;
 use std::fs::File;
 use std::io::{Cursor, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -21,9 +22,15 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Restore a cluster on this machine from a backup
 #[derive(Debug, clap::Args)]
 pub struct Restore {
-    /// Backup file from `rswarm backup`, or `-` for standard input
-    #[arg(value_name = "FILE")]
+    /// Backup file from `rswarm backup`, `-` for standard input, or the S3 destination or directory of scheduled backups
+    #[arg(value_name = "SOURCE")]
     file: PathBuf,
+    /// File with the password and the S3 keys of scheduled backups
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key_file", "passphrase_file"])]
+    credentials_file: Option<PathBuf>,
+    /// Scheduled backup to restore (default: the latest)
+    #[arg(long, value_name = "ID", requires = "credentials_file")]
+    snapshot: Option<String>,
     /// File with the recovery key that was printed with the backup (default: prompt for it)
     #[arg(long, value_name = "FILE", conflicts_with = "passphrase_file")]
     recovery_key_file: Option<PathBuf>,
@@ -47,6 +54,30 @@ impl Restore {
     /// Runs the command. A failed restore leaves nothing behind.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let name = self.file.display().to_string();
+        if name.starts_with("node:") && !self.file.exists() {
+            let failure = Failure::usage_error("a node destination cannot be reached without a cluster");
+            return Err(failure
+                .with_help("copy that node's /var/lib/rswarm/backups here, and pass that directory")
+                .into());
+        }
+        let is_repository = self.file.is_dir() || name.starts_with("s3:") && !self.file.exists();
+        match (&self.credentials_file, is_repository) {
+            (Some(credentials), true) => return self.restore_snapshot(cx, credentials).await,
+            (Some(_), false) => {
+                let failure =
+                    Failure::usage_error(format!("{name} is neither an S3 destination nor a directory"));
+                return Err(failure
+                    .with_help("a backup file needs --passphrase-file or --recovery-key-file")
+                    .into());
+            }
+            (None, true) => {
+                let failure = Failure::usage_error(format!("restoring from {name} needs credentials"));
+                return Err(failure
+                    .with_help("pass your copy of the backup's secret with --credentials-file")
+                    .into());
+            }
+            (None, false) => {}
+        }
         let mut input: Box<dyn Read + Send> = match self.file.as_os_str() == "-" {
             true => Box::new(std::io::stdin()),
             false => Box::new(File::open(&self.file).with_context(|| format!("cannot read {name}"))?),
@@ -55,12 +86,7 @@ impl Restore {
         let head = Preamble::read(&mut input).with_context(what)?;
         let key = self.key(cx, &head.header)?;
         let started = ensure_daemon(cx, &self.daemon)?;
-        let settings = pb::RestoreHead {
-            advertise_addr: self.advertise_addr,
-            listen_addr: self.listen_addr,
-            availability: pb::Availability::from(self.availability).into(),
-            key: key.as_bytes().to_vec().into(),
-        };
+        let settings = pb::RestoreHead { key: key.as_bytes().to_vec().into(), ..self.settings() };
         let mut client = cx.client().await?;
         let (sender, chunks) = mpsc::channel(4);
         // The reader thread is not joined, because a read from a pipe may never return.
@@ -83,6 +109,47 @@ impl Restore {
             }
         };
         cx.print(&render(&response, units::now_ms()))
+    }
+
+    async fn restore_snapshot(&self, cx: &mut Context, credentials: &Path) -> Result<()> {
+        use pb::restore_snapshot_event::What;
+        let source = pb::BackupSource {
+            destination: self.file.canonicalize().unwrap_or_else(|_| self.file.clone()).display().to_string(),
+            credentials_file: read_credentials(credentials)?,
+            ..Default::default()
+        };
+        let snapshot = self.snapshot.clone().unwrap_or_default();
+        let request =
+            pb::RestoreSnapshotRequest { head: Some(self.settings()), source: Some(source), snapshot };
+        let started = ensure_daemon(cx, &self.daemon)?;
+        let (mut client, mut progress) = (cx.client().await?, cx.new_progress());
+        let restored = async {
+            let failure = |status| failure_from_status(&status);
+            let mut events = client.local.restore_snapshot(request).await.map_err(failure)?.into_inner();
+            loop {
+                match events.message().await.map_err(failure)?.context("the daemon has stopped")?.what {
+                    Some(What::Progress(step)) => progress.show_backup(&mut cx.err, "cluster", &step)?,
+                    Some(What::Done(response)) => return anyhow::Ok(response),
+                    None => {}
+                }
+            }
+        }
+        .await;
+        progress.clear(&mut cx.err)?;
+        if restored.is_err() {
+            started.stop_unused_daemon(&mut client).await;
+        }
+        let response = restored.with_context(|| format!("cannot restore from {}", self.file.display()))?;
+        cx.print(&render(&response, units::now_ms()))
+    }
+
+    fn settings(&self) -> pb::RestoreHead {
+        pb::RestoreHead {
+            advertise_addr: self.advertise_addr.clone(),
+            listen_addr: self.listen_addr.clone(),
+            availability: pb::Availability::from(self.availability).into(),
+            key: bytes::Bytes::new(),
+        }
     }
 
     fn key(&self, cx: &mut Context, header: &BackupHeader) -> Result<BackupKey> {
@@ -153,18 +220,35 @@ fn render(response: &pb::RestoreResponse, now_ms: u64) -> String {
         response.node_id,
         rswarm_proto::epoch_number(response.epoch),
     );
+    for (title, lines) in [("Still missing", &response.missing), ("Since the backup", &response.missed)] {
+        if !lines.is_empty() {
+            text += &format!("\n{title}:\n");
+            text.extend(lines.iter().map(|line| format!("  - {}\n", line.replace(char::is_control, " "))));
+        }
+    }
+    let mut step = |purpose: &str, command: &str| text += &format!("\n{purpose}:\n\n    {command}\n");
+    step(
+        "To add a manager to this cluster, run the following command",
+        &join_command(&response.manager_token, &response.addr),
+    );
     if !response.nodes.is_empty() {
-        text += &format!(
-            "\nOn each node from the backup ({}) that still exists, run:\n\n    rswarm rejoin {}\n\nRemove the \
-             others with `rswarm node rm --force NODE`.\n",
-            response.nodes.join(", "),
-            response.addr
+        step(
+            &format!("On each node from the backup ({}) that still exists, run", response.nodes.join(", ")),
+            &format!("rswarm rejoin {}", response.addr),
+        );
+        // A new machine may have the hostname of a former one.
+        let nodes = if response.node_ids.is_empty() { &response.nodes } else { &response.node_ids };
+        step(
+            "Remove the others. If all of them are gone, run",
+            &format!("rswarm node rm --force --keep-volumes {}", nodes.join(" ")),
         );
     }
-    text += &format!(
-        "\nTo add a manager to this cluster, run the following command:\n\n    {}\n",
-        join_command(&response.manager_token, &response.addr)
-    );
+    if response.has_volume_backups {
+        step("Then restore their volumes", "rswarm volume restore --all");
+    }
+    if response.has_backup_policies {
+        step("Backups are suspended. Unless this is a rehearsal, resume them", "rswarm backup resume --all");
+    }
     text
 }
 
@@ -178,15 +262,24 @@ mod tests {
         expect![[r#"
             Restored cluster default to its state of 2 hours ago, with 3 services. This node (0abc000000001) is its only manager, in epoch 2.
 
-            On each node from the backup (n1, n2) that still exists, run:
-
-                rswarm rejoin 10.0.0.9:2377
-
-            Remove the others with `rswarm node rm --force NODE`.
+            Still missing:
+              - volume db
 
             To add a manager to this cluster, run the following command:
 
                 rswarm join --token RSWTKN-1-d-m 10.0.0.9:2377
+
+            On each node from the backup (n1, n2) that still exists, run:
+
+                rswarm rejoin 10.0.0.9:2377
+
+            Remove the others. If all of them are gone, run:
+
+                rswarm node rm --force --keep-volumes 0a 0b
+
+            Then restore their volumes:
+
+                rswarm volume restore --all
         "#]]
         .assert_eq(&render(
             &pb::RestoreResponse {
@@ -196,7 +289,10 @@ mod tests {
                 epoch: 1 << 32 | 5,
                 manager_token: "RSWTKN-1-d-m".into(),
                 nodes: vec!["n1".into(), "n2".into()],
-                made_at_ms: 1000,
+                node_ids: vec!["0a".into(), "0b".into()],
+missing: vec!["volume db".into()],
+has_volume_backups: true,
+made_at_ms: 1000,
                 services: 3,
                 ..Default::default()
             },

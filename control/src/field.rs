@@ -2,7 +2,7 @@
 //! structs and enums, it is generated from the declaration; see `declare.rs`.
 
 use crate::ids::{ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
-use crate::time::Timestamp;
+use crate::time::{Timestamp, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ macro_rules! values {
         }
     )+};
 }
-values!(with default: bool, i32, u8, u16, u32, u64, String, Box<str>, Duration);
+values!(with default: bool, i32, u8, u16, u32, u64, String, Box<str>, Duration, WallTime);
 values!(IpAddr, Ipv4Addr, ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId);
 
 impl Field for Timestamp {

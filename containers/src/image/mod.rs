@@ -10,6 +10,7 @@ mod collect;
 mod config;
 mod credentials;
 mod digest;
+mod directory;
 mod endpoint;
 mod evict;
 #[cfg(any(test, feature = "fuzz"))]

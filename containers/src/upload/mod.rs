@@ -3,6 +3,7 @@
 //! A [`Manifest`] describes a directory tree. The [`Store`] holds manifests and file contents, keyed by SHA-256. A
 //! read-only mount gets an immutable tree from the store. A writable mount is [merged](MergeTarget) into its volume.
 
+mod directory;
 mod merge;
 mod plan;
 mod store;

@@ -119,7 +119,11 @@ impl Store {
 
     /// Opens a blob.
     pub fn blob(&self, digest: &str) -> io::Result<File> {
-        File::open(self.path(BLOBS_DIR, digest)?)
+        File::open(self.blob_path(digest)?)
+    }
+
+    pub(super) fn blob_path(&self, digest: &str) -> io::Result<PathBuf> {
+        self.path(BLOBS_DIR, digest)
     }
 
     /// Begins to receive blobs.

@@ -27,6 +27,10 @@ macro_rules! each_table {
             cluster_volumes: String => Volume [record ClusterVolume] [key name],
             /// The copies of volumes that each node has reported.
             volume_reports: NodeId => VolumeReport [record VolumeReport] [key node],
+            /// All cron jobs, by name.
+            cron_jobs: String => CronJob [record CronJob] [key name],
+            /// The backup policies, by volume. The cluster's has the empty name.
+            backup_policies: String => BackupPolicy [record BackupPolicy] [key volume],
             /// All services, by id.
             services: ServiceId => Service [record Service] [put put_service],
             /// All tasks, by id.

@@ -7,15 +7,18 @@ macro_rules! say {
     };
 }
 
+mod backups;
 mod behaviours;
 mod blocking;
 mod contents;
+mod cron;
 mod disk;
 mod imports;
 mod plans;
 mod properties;
 mod rollouts;
 mod scenarios;
+mod scheduled_stacks;
 mod sets;
 mod updates;
 mod vocabulary;

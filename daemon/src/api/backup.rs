@@ -3,14 +3,17 @@
 use super::local::{self, Local, READY_TIMEOUT};
 use crate::address;
 use crate::clock;
+use crate::cluster_backup;
 use crate::identity::{Identity, ManagerAddr, ca};
 use crate::manager::{self, cluster};
 use crate::membership::{Daemon, Membership};
 use crate::rpc::{Sink, Stream, listen, stream_from_channel};
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::{Buf, Bytes};
+use futures_util::future::BoxFuture;
 use rswarm_control::admission::{BootstrapNode, RestoredCluster, restore};
 use rswarm_control::state::State;
+use rswarm_control::{WallTime, cron};
 use rswarm_netoverlay::peer::Underlay;
 use rswarm_proto::backup::{self, key::BackupKey};
 use rswarm_proto::secret::random_bytes;
@@ -18,6 +21,7 @@ use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::store::BackupHeader;
 use rswarm_raft::{ClusterEpoch, RaftId};
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
@@ -137,16 +141,50 @@ async fn receive_backup(
 }
 
 impl Local {
-    /// Restores the cluster from a backup, in a new cluster epoch and with this machine as its only manager.
-    pub(super) async fn restore_cluster(
+    /// Restores the cluster from a file that the client sends.
+    pub(super) async fn restore_from_file(
         &self,
         mut stream: Streaming<pb::RestoreChunk>,
     ) -> Result<pb::RestoreResponse> {
-        let _changing = self.daemon.membership_lock.lock().await;
-        self.require_no_cluster()?;
         let first = stream.message().await.ok().flatten().and_then(|first| first.head);
         let head = first.context("the first message of a restore must contain its options")?;
         let key = BackupKey::from_bytes(&head.key)?;
+        self.restore_cluster(head, Box::pin(receive_backup(stream, key))).await
+    }
+
+    /// Restores the cluster from a snapshot. The download ends if the client disconnects.
+    pub(super) fn restore_from_repository(
+        self,
+        request: pb::RestoreSnapshotRequest,
+    ) -> Stream<pb::RestoreSnapshotEvent> {
+        use pb::restore_snapshot_event::What;
+        let event = |what| pb::RestoreSnapshotEvent { what: Some(what) };
+        let (sender, receiver) = mpsc::channel(16);
+        let progress = sender.clone();
+        let report = Arc::new(move |step| drop(progress.try_send(Ok(event(What::Progress(step))))));
+        crate::background::spawn(async move {
+            let (host, source) = (&self.daemon.host_services, request.source.unwrap_or_default());
+            let download = async {
+                tokio::select! {
+                    backup = cluster_backup::download(host, source, &request.snapshot, report) => backup,
+                    () = sender.closed() => Err(anyhow!("the client has disconnected")),
+                }
+            };
+            let restored = self.restore_cluster(request.head.unwrap_or_default(), Box::pin(download)).await;
+            let _ =
+                sender.send(restored.map(|done| event(What::Done(done))).map_err(local::error_status)).await;
+        });
+        stream_from_channel(receiver)
+    }
+
+    /// Restores the cluster from a backup, in a new cluster epoch and with this machine as its only manager.
+    async fn restore_cluster(
+        &self,
+        head: pb::RestoreHead,
+        backup: BoxFuture<'_, Result<(BackupHeader, State)>>,
+    ) -> Result<pb::RestoreResponse> {
+        let _changing = self.daemon.membership_lock.lock().await;
+        self.require_no_cluster()?;
         let host_services = self.daemon.host_services.clone();
         let state_dir = host_services.config.state_dir.clone();
         let availability = local::availability(head.availability())?;
@@ -154,7 +192,8 @@ impl Local {
             local::addresses(&host_services, &head.listen_addr, &head.advertise_addr)?;
         let listener = listen::bind(listen_addr).await?;
 
-        let (header, backup) = receive_backup(stream, key).await?;
+        let (header, backup) = backup.await?;
+        let missing = cluster_backup::missing(&host_services, &backup).await?;
         let bootstrap_node = BootstrapNode {
             hostname: crate::machine::hostname(),
             addr: advertise.to_string(),
@@ -239,6 +278,11 @@ impl Local {
             nodes,
             made_at_ms: header.made_at_ms,
             services,
+            node_ids: backup.nodes().map(|node| node.id.to_string()).collect(),
+            missing,
+            missed: cron::missed_since_backup(&backup, WallTime(clock::now().0)),
+            has_volume_backups: backup.backup_policies().any(|policy| !policy.volume.is_empty()),
+            has_backup_policies: backup.backup_policies().next().is_some(),
         })
     }
 }

@@ -77,7 +77,16 @@ impl pb::local_server::Local for Local {
     }
 
     async fn restore(&self, request: Request<Streaming<pb::RestoreChunk>>) -> Reply<pb::RestoreResponse> {
-        self.restore_cluster(request.into_inner()).await.map(Response::new).map_err(error_status)
+        self.restore_from_file(request.into_inner()).await.map(Response::new).map_err(error_status)
+    }
+
+    type RestoreSnapshotStream = crate::rpc::Stream<pb::RestoreSnapshotEvent>;
+
+    async fn restore_snapshot(
+        &self,
+        request: Request<pb::RestoreSnapshotRequest>,
+    ) -> Reply<Self::RestoreSnapshotStream> {
+        Ok(Response::new(Self::new(self.daemon.clone()).restore_from_repository(request.into_inner())))
     }
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Reply<pb::JoinResponse> {
@@ -256,7 +265,7 @@ impl pb::local_server::Local for Local {
     }
 }
 
-fn error_status(error: anyhow::Error) -> Status {
+pub(super) fn error_status(error: anyhow::Error) -> Status {
     match error.downcast::<Status>() {
         Ok(status) => status,
         Err(error) => Status::failed_precondition(errors::message(&error)),

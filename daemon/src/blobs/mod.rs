@@ -10,7 +10,7 @@ use crate::rpc::dial::{Dialer, Purpose};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-pub use replicate::ImageReplicator;
+pub use replicate::{ImageReplicator, parse_reference};
 use rswarm_containers::image::{BlobPeers, ChunkStream, Digest, DownloadPermit};
 use rswarm_control::ids::NodeId;
 use rswarm_proto::v1 as pb;

@@ -221,10 +221,11 @@ impl ImageReplicator {
     }
 }
 
-/// A value that changes when any service is changed, added or removed: the number of services, and their
+/// A value that changes when any service or cron job is changed, added or removed: their number, and their
 /// newest version.
 fn services_version(state: &State) -> (usize, u64) {
     let versions = state.services().map(|service| service.meta.version);
+    let versions = versions.chain(state.cron_jobs().map(|job| job.version));
     versions.fold((0, 0), |(count, newest), version| (count + 1, newest.max(version)))
 }
 
@@ -238,7 +239,8 @@ fn referenced_images(state: &State) -> Vec<ServiceImage> {
         .collect()
 }
 
-fn parse_reference(image: &RetainedImage) -> Option<Reference> {
+/// The name and digest of an image, unless it is built in.
+pub fn parse_reference(image: &RetainedImage) -> Option<Reference> {
     let reference: Reference = image.name.parse().ok().filter(|reference| !is_builtin(reference))?;
     match &image.digest {
         Some(digest) => Some(reference.pinned_to(digest.parse().ok()?)),

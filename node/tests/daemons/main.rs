@@ -2,8 +2,10 @@
 
 mod acme;
 mod builds;
+mod cluster_backups;
 mod cluster_volumes;
 mod contents;
+mod cron;
 mod dependencies;
 mod devices;
 mod disk_pressure;
@@ -33,6 +35,7 @@ mod released;
 mod remote;
 #[path = "../sandbox/mod.rs"]
 mod sandbox;
+mod scheduled_stacks;
 mod sets;
 mod shutdown;
 mod stacks;
@@ -41,4 +44,6 @@ mod tags;
 mod timeouts;
 #[path = "../tls/mod.rs"]
 mod tls;
+mod volume_backups;
+mod volume_restores;
 mod volumes;

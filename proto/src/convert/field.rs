@@ -5,7 +5,7 @@ use rswarm_control::model::{
     AddressBlock, Constraint, PlacementPreference, SecretString, Subnet, Taint, Toleration,
 };
 use rswarm_control::{
-    ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId, Timestamp,
+    ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId, Timestamp, WallTime,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -92,6 +92,7 @@ numbers! {
     // Durations beyond 584 years are sent as that maximum.
     Duration = u64: |time| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Duration::from_nanos;
     Timestamp = u64: |at| at.0, Timestamp;
+    WallTime = u64: |at| at.0, WallTime;
     NodeId = u64: |id| id.0, NodeId;
     ServiceId = u64: |id| id.0, ServiceId;
     // Zero is a missing value.

@@ -5,7 +5,7 @@ use proptest::collection::{btree_map, btree_set, vec};
 use proptest::prelude::*;
 use rswarm_control::model::*;
 use rswarm_control::{
-    ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId, Timestamp,
+    ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId, Timestamp, WallTime,
 };
 use std::net::Ipv4Addr;
 
@@ -19,6 +19,7 @@ samples! {
     TaskId = wrapped(TaskId);
     RaftId = (1..=u64::MAX).prop_map(RaftId);
     Timestamp = wrapped(Timestamp);
+    WallTime = wrapped(WallTime);
     SecretString = wrapped(SecretString);
 }
 

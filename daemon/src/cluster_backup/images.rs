@@ -1,0 +1,114 @@
+//! The images in a cluster backup: those of services and their earlier revisions that no registry confirms to have.
+
+use super::staging::Staging;
+use crate::background::spawn_blocking;
+use crate::blobs::parse_reference;
+use crate::host::HostServices;
+use crate::registry_credentials;
+use anyhow::{Context as _, Result};
+use futures_util::{StreamExt as _, stream};
+use rswarm_containers::image::{Digest, Error, Platform, Reference, Store};
+use rswarm_control::images::{RetainedImage, retained_images};
+use rswarm_control::state::State;
+use serde::{Deserialize, Serialize};
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::Path;
+
+const BLOBS_DIR: &str = "images";
+const LIST_FILE: &str = "images.json";
+const LIST_BYTES_MAX: u64 = 16 << 20;
+const CONCURRENT_LOOKUPS: usize = 16;
+
+#[derive(Serialize, Deserialize)]
+struct SavedImage {
+    reference: Reference,
+    manifest: Digest,
+}
+
+/// Adds the images to a backup. Returns an error for each image that is in use and could not be added.
+pub(super) async fn export(host: &HostServices, state: &State, staging: &Staging) -> Result<Vec<String>> {
+    let (mut saved, mut errors) = (Vec::new(), Vec::new());
+    staging.blocking(|directory| Ok(fs::create_dir(directory.join(BLOBS_DIR))?)).await?;
+    for (image, reference) in not_in_registries(host, state, retained_images(state)).await {
+        // The tag must point to the image that services currently use.
+        let reference = match reference.digest() {
+            Some(digest) if !image.is_newest => reference.with_digest_only(digest.clone()),
+            _ => reference,
+        };
+        match export_one(host, &reference, staging).await {
+            Ok(manifest) => saved.push(SavedImage { reference, manifest }),
+            Err(_) if image.last_requested_at.is_none() => {}
+            Err(error) => errors.push(format!("the backup lacks {}: {error:#}", describe(&image))),
+        }
+    }
+    staging
+        .blocking(move |directory| Ok(fs::write(directory.join(LIST_FILE), serde_json::to_vec(&saved)?)?))
+        .await?;
+    Ok(errors)
+}
+
+async fn export_one(host: &HostServices, reference: &Reference, staging: &Staging) -> Result<Digest> {
+    let export = || {
+        let (images, reference) = (host.images.clone(), reference.clone());
+        staging.blocking(move |directory| Ok(images.export_blobs(&reference, &directory.join(BLOBS_DIR))))
+    };
+    match export().await? {
+        // The image may not have been replicated to this manager yet.
+        Err(Error::NotFound(_)) if reference.digest().is_some() => {
+            let copied = host.images.copy(&Platform::host(), reference, &host.registries, drop).await;
+            copied.context("cannot get it from a registry or a node")?;
+            Ok(export().await??)
+        }
+        exported => Ok(exported?),
+    }
+}
+
+/// Loads the images of a backup, if it has any. Blocks.
+pub(super) fn import(images: &Store, directory: &Path) -> Result<()> {
+    let list = match File::open(directory.join(LIST_FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        list => io::BufReader::new(list?.take(LIST_BYTES_MAX)),
+    };
+    let saved: Vec<SavedImage> = serde_json::from_reader(list).context("the list of images is invalid")?;
+    saved.iter().try_for_each(|image| {
+        let imported = images.import_blobs(&image.reference, &image.manifest, &directory.join(BLOBS_DIR));
+        imported.with_context(|| format!("cannot load image {}", image.reference.familiar_string()))
+    })
+}
+
+/// Describes the images in use that neither this machine nor a registry has.
+pub(super) async fn missing(host: &HostServices, state: &State) -> Result<Vec<String>> {
+    let mut images = retained_images(state);
+    images.retain(|image| image.last_requested_at.is_some());
+    let wanted: Vec<_> = images.iter().filter_map(parse_reference).map(|it| (it, false)).collect();
+    let store = host.images.clone();
+    let absent = spawn_blocking(move || store.find_missing_images(&wanted)).await??;
+    images.retain(|image| parse_reference(image).is_some_and(|reference| absent.contains(&reference)));
+    let missing = not_in_registries(host, state, images).await;
+    let line = |(image, _): &(RetainedImage, Reference)| {
+        format!("{}: no reachable registry has it; load it, or build and deploy it again", describe(image))
+    };
+    Ok(missing.iter().map(line).collect())
+}
+
+async fn not_in_registries(
+    host: &HostServices,
+    state: &State,
+    images: Vec<RetainedImage>,
+) -> Vec<(RetainedImage, Reference)> {
+    let lookups = images.into_iter().map(|image| async move {
+        let reference = parse_reference(&image)?;
+        let registries = registry_credentials::with_state(&host.registries, reference.registry(), state);
+        let found = host.images.resolve_remote(&reference, &registries).await;
+        let is_there =
+            found.is_ok_and(|found| reference.digest().is_none_or(|digest| *digest == found.digest));
+        (!is_there).then_some((image, reference))
+    });
+    let results: Vec<_> = stream::iter(lookups).buffered(CONCURRENT_LOOKUPS).collect().await;
+    results.into_iter().flatten().collect()
+}
+
+fn describe(image: &RetainedImage) -> String {
+    format!("image {} of {}", image.name, image.services.iter().cloned().collect::<Vec<_>>().join(", "))
+}
