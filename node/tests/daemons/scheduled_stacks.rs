@@ -73,7 +73,7 @@ fn the_backups_of_a_project_outlive_it() {
     let Some(sandbox) = Sandbox::open() else { return };
     let nodes = cluster(&sandbox, 1, 1);
     let node = &nodes[0];
-    let worker = run(node, "node ls --filter role=worker --format {{.Hostname}}").success();
+    let worker = run(node, "node ls -q --filter role=worker").success();
     let destination = format!("node:{}", worker.trim());
     let project = format!(
         "services:\n  db:\n    image: rswarm/demo\n    volumes: ['data:/data']\n    \
