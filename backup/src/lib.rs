@@ -7,7 +7,7 @@
 //!
 //! # Limits
 //!
-//! An operation needs up to about 120 MiB of buffers, and 200 bytes for each blob in the repository. A blob is a
+//! An operation needs up to about 150 MiB of buffers, and 200 bytes for each blob in the repository. A blob is a
 //! small file, a directory, or about 256 KiB of a large file. The metadata of the directories on the current path and
 //! of all hard-linked files is also in memory. One directory, not counting its subdirectories, can hold about a
 //! million files or 800 GB.
