@@ -96,7 +96,7 @@ pub(super) fn change(state: &State, name: &str, action: &CronAction, now: WallTi
         }
         CronAction::Run => queue_run(state, &*existing?, now, true, now).map_err(|why| {
             Rejection::FailedPrecondition(format!(
-                "cannot start cron job {name}: {why}\nhelp: wait for the active run, stop it with `rswarm service rm`, or change --overlap"
+                "{why}\nhelp: wait for the active run, stop it with `rswarm service rm`, or change --overlap"
             ))
         })?,
         CronAction::Remove => return remove(state, name),
@@ -253,7 +253,7 @@ fn check_template(job: &ServiceSpec) -> Result<(), Rejection> {
     };
     if job.task.mounts().any(differs_per_run) {
         return invalid(
-            "mount: a source with `{{.Service.Name}}` or `{{.Service.ID}}` would differ for each run; use a fixed name",
+            "mount: a source with a `.Service` placeholder would differ for each run; use a fixed name",
         );
     }
     let exclusive = [

@@ -33,7 +33,7 @@ impl Explainer<'_> {
             job.last_result().filter(|run| run.state == CronRunState::Failed && run.service.is_some())
         {
             let advice = format!(
-                "`rswarm service logs {}` shows its output, and `rswarm cron run {name}` tries again",
+                "`rswarm service logs {}` shows why it failed, and `rswarm cron run {name}` tries again",
                 run.name
             );
             facts.push(("What to do", advice));

@@ -53,10 +53,14 @@ fn blocked_run<'a>(state: &State, job: &'a CronJob, of_runs: &[Problem]) -> Opti
                     .filter_map(|it| it.service)
                     .flat_map(|id| state.possibly_running_tasks(id));
                 let task = tasks.find(|task| state.is_lost(task))?;
-                format!("waits for {} on the lost node {}", task.name(), state.node_of_task(task)?.hostname)
+                format!(
+                    "it waits for {} on the lost node {}",
+                    task.name(),
+                    state.node_of_task(task)?.hostname
+                )
             }
         };
-        Some((run, format!("run {}: {why}", run.name)))
+        Some((run, format!("a run is blocked: {why}")))
     })
 }
 
