@@ -64,7 +64,7 @@ pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool)
         explanation.summary
     );
     let mut facts =
-        if explanation.id.is_empty() { String::new() } else { format!("Id\t{}\n", explanation.id) };
+        if explanation.r#type == "cron" { String::new() } else { format!("Id\t{}\n", explanation.id) };
     for fact in &explanation.facts {
         // The names are also JSON keys, which cannot change.
         let label = match fact.name.as_str() {
@@ -100,7 +100,12 @@ pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool)
         for past in &explanation.past {
             let index = if past.index == 0 { "-".to_owned() } else { past.index.to_string() };
             let why = if no_trunc { past.why.clone() } else { truncate_text(&past.why, MAX_REASON_CHARS) };
-            let whom = if no_trunc { past.whom.clone() } else { truncate_text(&past.whom, 12) };
+            // The names of runs differ only at their end.
+            let whom = if no_trunc || explanation.r#type == "cron" {
+                past.whom.clone()
+            } else {
+                truncate_text(&past.whom, 12)
+            };
             writeln!(
                 lines,
                 "{}\t{index}\t{whom}\t{}\t{}\t{why}",
