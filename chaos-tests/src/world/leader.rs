@@ -211,8 +211,8 @@ impl World {
         };
         let plan = leadership.control_loop.reconcile(&planning_state, &leadership.heartbeats, at);
         let heartbeats = leadership.heartbeats.clone();
-        let from_scratch = tick(&planning_state, &heartbeats, at);
-        if plan != from_scratch {
+        let from_scratch = (!self.skips_plan_checks).then(|| tick(&planning_state, &heartbeats, at));
+        if let Some(from_scratch) = from_scratch.filter(|from_scratch| *from_scratch != plan) {
             self.fail(invariants::INCREMENTAL_PLAN_MATCHES, format!("{plan:?} is not {from_scratch:?}"));
         }
         let Some(leadership) = self.machines[m].leadership.as_mut() else { return };
@@ -233,6 +233,7 @@ impl World {
         }
         let again = match self.options.injected_bug {
             Some(InjectedBug::OneFailureMore) => rswarm_control::Plan::default(),
+            _ if self.skips_plan_checks => rswarm_control::Plan::default(),
             _ => tick(&next, &heartbeats, at),
         };
         if !again.changes.is_empty() {

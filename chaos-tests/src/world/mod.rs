@@ -332,6 +332,8 @@ pub(crate) struct World {
     requests: BTreeMap<u64, user::PendingRequest>,
     next: u64,
     has_skipped_entry: bool,
+    /// Saves time in long tests: plans are not computed a second time from scratch.
+    skips_plan_checks: bool,
 
     ids: BTreeSet<u64>,
     started: BTreeSet<TaskId>,

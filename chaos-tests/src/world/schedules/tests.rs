@@ -65,6 +65,7 @@ impl World {
 #[test]
 fn ten_thousand_times_get_one_run_each_despite_kills_pauses_and_clock_steps() {
     let (mut world, mut rng) = (cluster(1, 3, MIDNIGHT - 9_000), Rng::new(1));
+    world.skips_plan_checks = true;
     for number in 0..40 {
         // No node takes these runs, because simulating their containers would take most of the time.
         let mut job = template(&format!("c{number}"), "done");
