@@ -67,7 +67,7 @@ fn start_writer(manager: &Node<'_>, home: &Node<'_>, store: &Node<'_>) -> PathBu
     for node in [manager, home] {
         run(node, &format!("image load -i {}", archive.display())).success();
     }
-    let options = "--stop-signal KILL --mount source=data,target=/data --entrypoint /bin/sh";
+    let options = "--stop-signal 9 --user 0 --mount src=data,dst=/data --entrypoint /bin/sh";
     let create = format!(
         "service create -d --name db {options} --constraint node.id=={} {IMAGE} count",
         home.node_id()
@@ -77,7 +77,7 @@ fn start_writer(manager: &Node<'_>, home: &Node<'_>, store: &Node<'_>) -> PathBu
     manager.until("the volume is known", |node| {
         run(node, "volume ls --cluster --format {{.State}}").out == "current\n"
     });
-    run(manager, &format!("volume backup set data --to node:{}", store.node_id())).success();
+    run(manager, &format!("volume backup set data --keep-last 1 --to node:{}", store.node_id())).success();
     files(home, "data")
 }
 
@@ -112,8 +112,7 @@ fn a_backup_under_a_writer_is_consistent_and_restores_on_another_node() {
     File::create(data.join("sparse")).and_then(|it| it.write_all_at(b"end", 8 << 20)).expect("a file");
 
     for mode in ["freeze", "stop", "hook"] {
-        let options =
-            format!("--keep-last 1 --consistency {mode} --before before-{mode} --after after-{mode}");
+        let options = format!("--consistency {mode} --before before-{mode} --after after-{mode}");
         run(manager, &format!("volume backup set data {options}")).success();
         let written = counter(&data.join("z"));
         run(manager, "volume backup run data").success();
@@ -187,6 +186,8 @@ fn a_full_destination_and_wrong_credentials_damage_no_other_backup() {
         .expect("a small disk");
     store.start();
     store.join(&home.token("worker"), "127.0.0.1:2377", "127.0.0.2").success();
+    let spare = sandbox.daemon("n3");
+    spare.join(&home.token("worker"), "127.0.0.1:2377", "127.0.0.3").success();
     let data = start_writer(&home, &home, &store);
 
     let (s3, credentials) =
@@ -194,16 +195,18 @@ fn a_full_destination_and_wrong_credentials_damage_no_other_backup() {
     fs::write(&credentials, "RESTIC_PASSWORD=hidden\nAWS_ACCESS_KEY_ID=key\nAWS_SECRET_ACCESS_KEY=hidden\n")
         .expect("a file");
     run(&home, &format!("secret create keys {}", credentials.display())).success();
-    run(&home, &format!("volume backup set data --credentials keys --to {s3} --to node:{}", store.node_id()))
-        .success();
-    let partial = run(&home, "volume backup run data");
-    partial.rejected(1, &[&s3, "AWS_ACCESS_KEY_ID"]);
-    assert!(partial.out.contains("Stored snapshot"), "{partial}");
-    assert!(!partial.err.contains("hidden") && !home.log().contains("hidden"));
+    let wrong = run(&home, &format!("volume backup set data --credentials keys --to {s3}"));
+    wrong.rejected(1, &[&s3, "AWS_ACCESS_KEY_ID"]);
+    assert!(!wrong.err.contains("hidden") && !home.log().contains("hidden"));
+    run(&home, "volume backup run data").success();
 
-    run(&home, &format!("volume backup set data --to node:{}", store.node_id())).success();
+    let small = format!("volume backup set data --to node:{}", store.node_id());
+    run(&home, &format!("{small} --to node:{}", spare.node_id())).success();
     write_random(&data.join("large"), 8 << 20);
-    run(&home, "volume backup run data").rejected(1, &["destination is full"]);
+    let partial = run(&home, "volume backup run data");
+    partial.rejected(1, &["destination is full"]);
+    assert_eq!(partial.out.matches("Stored snapshot").count(), 1, "{partial}");
+    run(&home, &small).success();
     let copy = restore(&home, &home, "earlier");
     assert!(counter(&copy.join("z")) > 0 && !copy.join("large").exists());
 }

@@ -9,6 +9,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+/// The first step of a run.
+pub(super) const CHECKING: &str = "checking the volume and the destinations";
+
 /// The part of a run that leaders follow.
 pub(super) struct RunHandle {
     pub(super) id: u64,
@@ -21,7 +24,7 @@ impl RunHandle {
     pub(super) fn new(id: u64) -> Arc<Self> {
         let (cancel, status) = Default::default();
         let handle = Arc::new(Self { id, cancel, status, followed_at: Mutex::new(Instant::now()) });
-        handle.begin_step("waiting for other backups on the node", 0);
+        handle.begin_step(CHECKING, 0);
         handle
     }
 
@@ -42,6 +45,16 @@ impl RunHandle {
     pub(super) fn begin_step(&self, step: &str, total_bytes: u64) {
         let progress = pb::BackupProgress { step: step.into(), bytes: 0, total_bytes };
         self.status.send_modify(|status| status.progress = Some(progress));
+    }
+
+    /// Awaits `work`, and reports it as a step only if it takes a while.
+    pub(super) async fn report_if_slow<T>(&self, step: &str, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        if let Ok(output) = timeout(REPORT_INTERVAL, &mut work).await {
+            return output;
+        }
+        self.begin_step(step, 0);
+        work.await
     }
 
     /// Changes the byte counts of the next periodic report.

@@ -1,7 +1,7 @@
 //! One backup of a volume, from the checks to retention.
 
 use super::super::volumes::run_blocking;
-use super::handle::RunHandle;
+use super::handle::{CHECKING, RunHandle};
 use super::record::{OwedHook, RunRecord};
 use super::{REPORT_INTERVAL, Shared, locked};
 use crate::backups::{NewSnapshot, Repository};
@@ -68,11 +68,11 @@ impl Run {
 
     async fn back_up(&self, record: &mut RunRecord) -> Result<()> {
         let (shared, host, job) = (&self.shared, &self.shared.host, &self.job);
-        let service = self
-            .unless_canceled(async { Ok(shared.lock_service(&host.affected_service(job)).await) })
-            .await?;
-        let _permit = self.unless_canceled(async { Ok(shared.run_permits.acquire().await?) }).await?;
-        self.handle.begin_step("checking the volume and the destinations", 0);
+        let admitted = self.handle.report_if_slow("waiting for other backups on the node", async {
+            Ok((shared.lock_service(&host.affected_service(job)).await, shared.run_permits.acquire().await?))
+        });
+        let (service, _permit) = self.unless_canceled(admitted).await?;
+        self.handle.begin_step(CHECKING, 0);
         let data = self.unless_canceled(self.find_data()).await?;
         let mut targets = self.unless_canceled(async { Ok(self.writable_targets(record).await) }).await?;
         if targets.is_empty() {
@@ -140,8 +140,9 @@ impl Run {
         if spec.before.is_empty() && spec.after.is_empty() {
             return Ok(());
         }
-        self.handle.begin_step("waiting for the container that runs the hooks", 0);
-        let container = host.hook_container(service, &self.job.volume).await?;
+        let found = host.hook_container(service, &self.job.volume);
+        let container =
+            self.handle.report_if_slow("waiting for the container that runs the hooks", found).await?;
         if !spec.after.is_empty() {
             record.owed_hook = Some(OwedHook {
                 command: spec.after.clone(),
