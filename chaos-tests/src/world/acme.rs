@@ -13,8 +13,9 @@ use std::time::Duration;
 
 /// In seconds.
 const DAY_SECONDS: u64 = 86_400;
-/// The maximum number of orders for one host while rate-limited: leaders may fail before they record the limit.
-const ORDERS_WHILE_LIMITED_MAX: u32 = 3;
+/// The maximum number of orders for one host while rate-limited, unless each is from another term: a leader may fail
+/// before it records the limit.
+const ORDERS_WHILE_LIMITED_MAX: usize = 3;
 /// The probability of a fault at each step of an order, in percent.
 const FAULT_PERCENT: u64 = 20;
 
@@ -32,8 +33,8 @@ pub(super) struct AcmeServer {
     faulted_hosts: BTreeSet<String>,
     /// No orders are accepted before this time.
     rate_limited_until: u64,
-    /// The number of orders placed for each host despite the rate limit.
-    orders_while_limited: BTreeMap<String, u32>,
+    /// The term of each order that was placed for a host despite the rate limit.
+    orders_while_limited: BTreeMap<String, Vec<u64>>,
     /// When orders were placed for each host.
     placed: BTreeMap<String, Vec<u64>>,
 }
@@ -80,12 +81,13 @@ impl AcmeServer {
     pub(super) fn place_order(
         &mut self,
         host: &str,
+        term: u64,
         now: u64,
         faults_stopped: bool,
     ) -> Result<String, OrderError> {
         self.placed.entry(host.to_owned()).or_default().push(now);
         if now < self.rate_limited_until {
-            *self.orders_while_limited.entry(host.to_owned()).or_default() += 1;
+            self.orders_while_limited.entry(host.to_owned()).or_default().push(term);
         } else if self.should_fail(host, faults_stopped) {
             self.rate_limited_until = now + self.rng.between(5_000, 40_000);
             self.orders_while_limited.clear();
@@ -104,8 +106,10 @@ impl AcmeServer {
     pub(super) fn exceeded_limit(&self, host: &str, now: u64) -> Option<String> {
         let day = |at: &&u64| **at + DAY_SECONDS * 1_000 > now;
         let today = self.placed.get(host)?.iter().filter(day).count();
-        let orders_while_limited = self.orders_while_limited.get(host).copied().unwrap_or_default();
-        let is_exceeded = today > HOST_ORDERS_MAX || orders_while_limited > ORDERS_WHILE_LIMITED_MAX;
+        let terms = self.orders_while_limited.get(host).map(Vec::as_slice).unwrap_or_default();
+        let (orders_while_limited, leaders) = (terms.len(), BTreeSet::from_iter(terms).len());
+        let is_exceeded =
+            today > HOST_ORDERS_MAX || orders_while_limited > ORDERS_WHILE_LIMITED_MAX.max(leaders);
         is_exceeded
             .then(|| format!("{today} orders for {host} in a day, {orders_while_limited} while rate-limited"))
     }

@@ -102,7 +102,7 @@ impl World {
         let (Some(step), Some(replica)) = (step, self.machines[m].replica.as_ref()) else { return };
         let state = replica.state.clone();
         let at = clock.proposal_time(&state);
-        let result = self.take_step(&state, at, &host, step);
+        let result = self.take_step(&state, term, at, &host, step);
         let http = self.http.as_ref();
         if let Some(message) = http.and_then(|http| http.acme_server.exceeded_limit(&host, self.now)) {
             self.fail(invariants::ACME_LIMITS_RESPECTED, message);
@@ -164,6 +164,7 @@ impl World {
     fn take_step(
         &mut self,
         state: &State,
+        term: u64,
         at: Timestamp,
         host: &str,
         step: Step,
@@ -193,7 +194,7 @@ impl World {
                 StepResult::Wrote(vec![record.begin(key, at).into_change()], Some(Step::Place))
             }
             Step::Place => {
-                let url = acme_server.place_order(host, now, faults_stopped)?;
+                let url = acme_server.place_order(host, term, now, faults_stopped)?;
                 let accepted = record.accept(&url, Vec::new()).into_change();
                 StepResult::Wrote(vec![accepted], Some(Step::FetchChallenge { url }))
             }
