@@ -39,6 +39,7 @@ pub fn lose_everything(ctx: &mut DrillContext<'_>) -> Result<()> {
     deploy(old, &s3)?;
     ctx.note("PostgreSQL is running");
     measure_transfers(ctx, old, &s3)?;
+    ctx.note("the sizes of incremental backups are measured");
 
     old.run("rswarm service scale shop_load=1")?;
     let idle_rows = old.rows()?.len();
@@ -100,7 +101,7 @@ services:
   load:
     image: {IMAGE}
     init: true
-    command: pgbench -h db -U postgres -n -c 4 -R 200 -T 3600
+    command: pgbench -h db -U postgres -n -c 4 -R 200 -T 3600 postgres
     deploy: {{replicas: 0}}
 volumes:
   data:
@@ -199,7 +200,11 @@ impl S3Server {
         let (node, root) = (lab.grow(1)?.remove(0), lab.directory().join("s3"));
         let (address, bucket) = (format!("{}:9000", cluster.address(&node)?), root.join("backups"));
         fs::create_dir_all(&bucket)?;
+        // Nodes have a PATH of their own.
+        let path = format!("PATH={}", std::env::var("PATH")?);
         let args = [
+            "env",
+            &path,
             "rclone",
             "serve",
             "s3",
