@@ -89,17 +89,11 @@ pub fn destination_node(state: &State, name: &str) -> Result<Arc<Node>, Rejectio
 /// The ways in which a valid policy protects less than its author may expect.
 pub fn warnings(state: &State, volume: &str, spec: &BackupSpec) -> Vec<String> {
     let mut found = Vec::new();
-    let home = volumes::node_with_copy(state, volume).ok().map(|node| node.id);
     for text in &spec.destinations {
         let Ok(Destination::Node(name)) = text.parse() else { continue };
         let Ok(node) = destination_node(state, &name) else { continue };
-        let host = &node.hostname;
-        if home == Some(node.id) {
-            found.push(format!(
-                "volume {volume} is on {host}, so backups to {text} fail, because they would not leave the node"
-            ));
-        } else if volume.is_empty() && node.role == Role::Manager && state.manager_count() == 1 {
-            found.push(format!("{host} is the only manager, so backups to {text} are lost together with it"));
+        if let Err(warning) = check_leaves_node(state, volume, &node) {
+            found.push(warning);
         } else if !volume.is_empty() && !spec.credentials.is_empty() {
             found.push(format!(
                 "backups of volume {volume} to {text} have no password, like the volume itself"
@@ -107,6 +101,26 @@ pub fn warnings(state: &State, volume: &str, spec: &BackupSpec) -> Vec<String> {
         }
     }
     found
+}
+
+/// Checks that a backup on `destination` would outlive what it protects.
+///
+/// # Errors
+/// If that node has the volume, or for the cluster, if it is the only manager.
+pub fn check_leaves_node(state: &State, volume: &str, destination: &Node) -> Result<(), String> {
+    let host = &destination.hostname;
+    let reason = match volume {
+        "" if destination.role == Role::Manager && state.manager_count() == 1 => {
+            format!("{host} is the only manager")
+        }
+        _ if volumes::node_with_copy(state, volume).is_ok_and(|home| home.id == destination.id) => {
+            format!("volume {volume} is on {host}")
+        }
+        _ => return Ok(()),
+    };
+    Err(format!(
+        "{reason}, so backups to it fail, because they would not leave the node; choose another destination"
+    ))
 }
 
 /// Checks that a node can make and store backups.

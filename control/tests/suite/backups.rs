@@ -126,6 +126,11 @@ fn policies_that_cannot_work_are_rejected() {
     assert_eq!(backups::unprotected_volumes(&world.state), ["data"]);
     let at_home = BackupSpec { destinations: vec!["node:n1".into()], ..BackupSpec::default() };
     assert_contains(backups::warnings(&world.state, "data", &at_home).concat(), "would not leave the node");
+    let manager = world.state.nodes().find(|node| node.raft.is_some()).unwrap();
+    assert_contains(
+        backups::check_leaves_node(&world.state, "", manager).unwrap_err(),
+        "is the only manager",
+    );
 }
 
 #[test]

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-const CRATES: [&str; 15] = [
+const CRATES: [&str; 16] = [
+    "backup",
     "control",
     "raft",
     "netoverlay",

@@ -8,6 +8,7 @@ use crate::member::Member;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rswarm_control::admission::{BackupAction, Request};
+use rswarm_control::backups::check_leaves_node;
 use rswarm_control::model::{BackupPolicy, BackupResult, BackupRun};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
@@ -144,12 +145,8 @@ impl RunDriver<'_> {
             name,
             &resolve::credentials(&state, &self.policy.spec.credentials)?,
         )?;
-        if self.run.node.is_some_and(|node| node.to_string() == destination.node) {
-            return Err(Status::failed_precondition(format!(
-                "the volume is on that node, so the backup would not leave it; choose another destination with `{} --to \
-                 DESTINATION`",
-                self.policy.command("set")
-            )));
+        if let Some(node) = destination.node.parse().ok().and_then(|id| state.node(id)) {
+            check_leaves_node(&state, &self.policy.volume, node).map_err(Status::failed_precondition)?;
         }
         Ok(destination)
     }
