@@ -24,6 +24,16 @@ pub struct Waiting {
 impl Waiting {
     /// Waits for `work`. Fails with `help` at the timeout or on Ctrl-C.
     pub async fn limit<T>(&self, work: impl Future<Output = Result<T>>, help: &str) -> Result<T> {
+        self.limit_since(Instant::now(), work, help).await
+    }
+
+    /// Like [`limit`](Self::limit), for a command that has been waiting since `began`.
+    pub async fn limit_since<T>(
+        &self,
+        began: Instant,
+        work: impl Future<Output = Result<T>>,
+        help: &str,
+    ) -> Result<T> {
         let timeout = self.timeout.unwrap_or_default();
         let failure = tokio::select! {
             // Elsewhere a closed pipe counts as success, but here the result is still unknown.
@@ -31,7 +41,7 @@ impl Waiting {
                 Err(error) if crate::is_broken_pipe(&error) => Failure::general("the output was closed"),
                 done => return done,
             },
-            () = tokio::time::sleep(timeout), if self.timeout.is_some() => {
+            () = tokio::time::sleep(timeout.saturating_sub(began.elapsed())), if self.timeout.is_some() => {
                 Failure::new(ExitStatus::TimedOut, format!("no result after {}", format_duration(timeout)))
             }
             _ = tokio::signal::ctrl_c() => Failure::new(ExitStatus::Interrupted, "interrupted"),

@@ -1,6 +1,5 @@
 //! Starts a backup and waits for its result.
 
-use super::policy::change;
 use super::text::{command, format_stored, label, subject};
 use crate::output::units::format_duration;
 use crate::waiting::{Retries, Waiting};
@@ -11,19 +10,24 @@ use pb::change_backup_policy_request::{Action, Plain};
 use rswarm_client::decode_one;
 use rswarm_control::model::BackupResult;
 use std::io::Write as _;
-use std::time::Duration;
-use tonic::Status;
+use std::time::{Duration, Instant};
+use tonic::{Code, Status};
+
+/// How often a backup that waits for its turn tries to start.
+const START_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Backs up a volume or the cluster, and fails unless every destination has the snapshot.
 pub async fn run(cx: &mut Context, volume: &str, waiting: &Waiting) -> Result<()> {
     let mut client = cx.client().await?;
-    let started = change(cx, &mut client, volume, Action::Run(Plain {})).await;
-    let run = started.with_context(|| format!("cannot back up {}", subject(volume)))?.run;
+    let began = Instant::now();
+    let started =
+        waiting.limit(start(cx, &mut client, volume), "the backup was still waiting to start").await;
+    let run = started.with_context(|| format!("cannot back up {}", subject(volume)))?;
     if waiting.detach {
         return Ok(writeln!(cx.out, "{}", label(volume))?);
     }
     let help = format!("the backup continues; stop it with `{}`", command("cancel", volume));
-    let result = waiting.limit(watch(cx, &mut client, volume, run), &help).await?;
+    let result = waiting.limit_since(began, watch(cx, &mut client, volume, run), &help).await?;
     for stored in &result.stored {
         writeln!(cx.out, "Stored snapshot {}.", format_stored(stored))?;
     }
@@ -40,6 +44,27 @@ pub async fn run(cx: &mut Context, volume: &str, waiting: &Waiting) -> Result<()
         millis => format!("; its writers were paused for {}", format_duration(Duration::from_millis(millis))),
     };
     Ok(writeln!(cx.out, "Backed up {} in {took}{paused}.", subject(volume))?)
+}
+
+/// Starts a run once it is its turn, and returns its ID.
+async fn start(cx: &mut Context, client: &mut Client, volume: &str) -> Result<u64> {
+    let mut display = cx.new_progress();
+    loop {
+        let request =
+            pb::ChangeBackupPolicyRequest { volume: volume.into(), action: Some(Action::Run(Plain {})) };
+        match client.backups.change_backup_policy(request).await.map_err(rswarm_client::Error::from) {
+            Err(error) if error.code == Code::Aborted => {
+                let progress =
+                    pb::BackupProgress { step: format!("waiting: {}", error.message), ..Default::default() };
+                display.show_backup(&mut cx.err, label(volume), &progress)?;
+            }
+            started => {
+                display.clear(&mut cx.err)?;
+                return Ok(started.map_err(Failure::from)?.into_inner().run);
+            }
+        }
+        tokio::time::sleep(START_INTERVAL).await;
+    }
 }
 
 /// Shows the progress of a run until it has a result, and reconnects after a leader change.

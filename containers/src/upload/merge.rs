@@ -24,6 +24,8 @@ const BASE_FILE: &str = "base";
 const LAST_MERGE_FILE: &str = "last";
 const JOURNAL_FILE: &str = "journal";
 const STAGING_DIR: &str = "staging";
+/// The merge base among the files of a backup.
+const BACKUP_BASE_FILE: &str = ".rswarm-merge-base";
 
 /// A directory that receives uploads.
 pub struct MergeTarget {
@@ -77,6 +79,37 @@ impl MergeTarget {
     /// Whether any upload has been merged.
     pub fn has_base(&self) -> bool {
         self.records_dir.join(BASE_FILE).exists()
+    }
+
+    /// Adds the merge base, if there is one, to a private copy of the volume's files.
+    pub(crate) fn export_base(&self, copy: &Path) -> io::Result<()> {
+        if !self.has_base() {
+            return Ok(());
+        }
+        let (base, path) = (self.merge_base(&Tree::open(&self.data)?)?, copy.join(BACKUP_BASE_FILE));
+        let modified = copy.metadata()?.modified()?;
+        remove(&path)?;
+        File::options().write(true).create_new(true).mode(0o600).open(path)?.write_all(&base.encode())?;
+        File::open(copy)?.set_modified(modified)
+    }
+
+    /// Moves an exported merge base from restored files into the records. The next merge keeps conflicting files.
+    pub(crate) fn import_base(&self) -> io::Result<()> {
+        let path = self.data.join(BACKUP_BASE_FILE);
+        if !path.symlink_metadata().is_ok_and(|it| it.is_file()) {
+            return Ok(());
+        }
+        // Anything else of that name is a container's file.
+        let Some(Ok(base)) = read_record(&path)?.map(|bytes| parse(&bytes)) else { return Ok(()) };
+        fs::create_dir_all(self.records_dir.join(STAGING_DIR))?;
+        self.write(BASE_FILE, &base.encode())?;
+        // Every upload counts as a rollback of this merge, and so takes its conflict policy.
+        let last = LastMerge { digest: String::new(), sequence: u64::MAX, keeps: true, replaces: false };
+        self.write(LAST_MERGE_FILE, &serde_json::to_vec(&last)?)?;
+        let (root, modified) = (File::open(&self.data)?, self.data.metadata()?.modified()?);
+        fs::remove_file(path)?;
+        root.set_modified(modified)?;
+        root.sync_all()
     }
 
     /// The conflicts that a merge would have now, and the files that it would delete.
@@ -189,16 +222,8 @@ impl MergeTarget {
         Ok(base)
     }
 
-    /// Reads a record without following symlinks, since it may have come from another node with the volume.
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
-        let file = match File::options().read(true).custom_flags(flags).open(self.records_dir.join(name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            file => file?,
-        };
-        let mut bytes = Vec::new();
-        file.take(2 * MANIFEST_BYTES_MAX as u64).read_to_end(&mut bytes)?;
-        Ok(Some(bytes))
+        read_record(&self.records_dir.join(name))
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
@@ -209,6 +234,18 @@ impl MergeTarget {
         fs::rename(staged, self.records_dir.join(name))?;
         File::open(&self.records_dir)?.sync_all()
     }
+}
+
+/// Reads a record without following symlinks, since it may have come from another node with the volume.
+fn read_record(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
+    let file = match File::options().read(true).custom_flags(flags).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    let mut bytes = Vec::new();
+    file.take(2 * MANIFEST_BYTES_MAX as u64).read_to_end(&mut bytes)?;
+    Ok(Some(bytes))
 }
 
 /// Reads a record. Unlike an upload, the result of a partial merge need not be a complete tree.

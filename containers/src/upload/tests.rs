@@ -309,3 +309,19 @@ proptest! {
         volume.deploy(&first, OnConflict::Replace);
     }
 }
+
+#[test]
+fn a_restored_backup_takes_the_changes_of_the_project_and_keeps_those_of_the_container() {
+    for policy in [OnConflict::Reject, OnConflict::Replace] {
+        let (original, mut restored) = (Volume::new(), Volume::new());
+        original.deploy("db=1 seed=1", policy);
+        restored.target.is_restored = true;
+        restored.write("db=mine seed=1");
+        original.target.export_base(&restored.target.data).expect("no error");
+        restored.target.import_base().expect("no error");
+        assert_eq!(restored.deploy("db=2 new=2 seed=2", policy), "db");
+        assert_eq!(restored.files(), "db=mine new=2 seed=2");
+        assert_eq!(restored.deploy("db=2 new=2 seed=3", policy), "");
+        assert_eq!(restored.files(), "db=mine new=2 seed=3");
+    }
+}

@@ -1,7 +1,8 @@
 //! Temporary copies of volumes, from which backups are uploaded and into which they are downloaded.
 
 use super::sync::{Change, Scanner, Writer, measure_tree};
-use super::{DATA_DIR, Result, VolumeStore, check, io_context};
+use super::{DATA_DIR, Result, UPLOAD_DIR, VolumeStore, check, io_context};
+use crate::upload::MergeTarget;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -24,6 +25,7 @@ pub struct StagedCopy {
     scanner: Scanner,
     writer: Writer,
     copy: TemporaryCopy,
+    uploads: Option<MergeTarget>,
     /// The size of the volume before the first round.
     pub total_bytes: u64,
 }
@@ -39,6 +41,9 @@ impl VolumeStore {
     /// Turns restored files, which are on disk, into a stale copy of a volume. Returns its generation.
     pub fn keep_as_stale(&self, name: &str, copy: TemporaryCopy, now_ms: u64) -> Result<u64> {
         check(name)?;
+        let target =
+            MergeTarget { data: copy.data(), records_dir: copy.0.join(UPLOAD_DIR), is_restored: true };
+        io_context(name, "restore its merge base", target.import_base())?;
         let shared =
             fs::metadata(&self.directory).and_then(|it| fs::set_permissions(&copy.0, it.permissions()));
         io_context(name, "store the restored files", shared)?;
@@ -46,7 +51,8 @@ impl VolumeStore {
     }
 
     /// Prepares a copy of the volume files in `data`, which uses reflinks if the file system has them.
-    pub fn begin_staging(self: &Arc<Self>, data: &Path) -> io::Result<StagedCopy> {
+    pub fn begin_staging(self: &Arc<Self>, name: &str, data: &Path) -> io::Result<StagedCopy> {
+        let uploads = self.upload_target(name).map_err(io::Error::other)?;
         let (copy, total_bytes) = (self.create_temporary_copy()?, measure_tree(data)?.bytes);
         let mut scanner = Scanner::open(data)?;
         match copy.supports_reflinks() {
@@ -54,7 +60,7 @@ impl VolumeStore {
             false => check_free_space(&copy.0, total_bytes)?,
         }
         let writer = Writer::open(&copy.data())?.without_sync();
-        Ok(StagedCopy { store: self.clone(), scanner, writer, copy, total_bytes })
+        Ok(StagedCopy { store: self.clone(), scanner, writer, copy, uploads, total_bytes })
     }
 }
 
@@ -79,7 +85,8 @@ impl StagedCopy {
             progress(copied)?;
             self.writer.apply(change)
         })?;
-        self.writer.finish_round()
+        self.writer.finish_round()?;
+        self.uploads.iter().filter(|_| !is_live).try_for_each(|it| it.export_base(&self.copy.data()))
     }
 
     /// The copy as the last round has left it.

@@ -31,7 +31,7 @@ pub enum BackupAction {
     Suspend,
     /// Continue with the next scheduled time.
     Resume,
-    /// Start a run now.
+    /// Start a run now. [`Rejection::Conflict`] means that it has to wait for its turn.
     Run,
     /// Fail the run in progress.
     Cancel,
@@ -66,14 +66,17 @@ pub(super) fn change(state: &State, volume: &str, action: &BackupAction, now: Wa
         }
         Resume => policy.suspended.clear(),
         Run if running.is_some() => {
-            return Err(Rejection::FailedPrecondition(format!(
-                "a backup of {what} is already running; wait, or stop it with `{}`",
+            return Err(Rejection::Conflict(format!(
+                "a backup of {what} is already running; `{}` stops it",
                 policy.command("cancel")
             )));
         }
         Run => {
             let run = runs::new_run(state, &VolumeIndex::new(state), &policy, now);
-            policy.run = Some(run.map_err(|error| Rejection::FailedPrecondition(error.to_string()))?);
+            policy.run = Some(run.map_err(|error| match error {
+                source::StartError::Busy(why) => Rejection::Conflict(why),
+                source::StartError::Failed(why) => Rejection::FailedPrecondition(why),
+            })?);
         }
         Cancel if running.is_none() => {
             return Err(Rejection::FailedPrecondition(format!("no backup of {what} is running")));
@@ -210,6 +213,13 @@ fn check_options(is_cluster: bool, spec: &BackupSpec) -> Result<(), &'static str
 }
 
 fn check_volume(state: &State, name: &str, spec: &BackupSpec, is_declared: bool) -> Result<(), Rejection> {
+    if name.starts_with('.') {
+        return Err(Rejection::Invalid(format!(
+            "`{}` is a path; name the volume of that relative mount, such as STACK_path.data\nhelp: `rswarm volume \
+             backup ls` lists the volumes",
+            sanitize_for_display(name)
+        )));
+    }
     if !is_volume_name(name) {
         let why = if name.contains('/') { "is a host path" } else { "is not a volume name" };
         let name = sanitize_for_display(name);

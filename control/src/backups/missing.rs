@@ -71,7 +71,7 @@ pub fn missing_volumes(backup: &State) -> Vec<String> {
         let subject = host_path.map_or_else(|| format!("volume {name}"), |volume| volume.describe());
         let backups = match backup.backup_policy(name) {
             Some(policy) => format!("its backups go to {}", list(&policy.spec.destinations)),
-            None => "it has no backup policy".into(),
+            None => "it had no backup policy at the time of this backup".into(),
         };
         format!("{subject}, which was on {}: {backups}", list(nodes))
     };

@@ -58,6 +58,22 @@ pub fn check_target(state: &State, name: &str, replace: bool) -> Result<(), Reje
     Err(Rejection::FailedPrecondition(format!("volume {name} {why}")))
 }
 
+/// Where to look for the snapshots of a volume, or of the cluster. A restored cluster lacks the policies that were
+/// set after its backup, so a volume without one is looked for everywhere.
+pub fn search_destinations(state: &State, volume: &str) -> Vec<String> {
+    match state.backup_policy(volume) {
+        Some(policy) => policy.spec.destinations.clone(),
+        None if volume.is_empty() => Vec::new(),
+        None => known_destinations(state),
+    }
+}
+
+/// The destinations of all policies.
+pub fn known_destinations(state: &State) -> Vec<String> {
+    let all: BTreeSet<_> = state.backup_policies().flat_map(|policy| &policy.spec.destinations).collect();
+    all.into_iter().cloned().collect()
+}
+
 /// Divides the volumes without a usable current copy into placement groups. Also returns the other volumes.
 pub fn group_missing(state: &State, names: BTreeSet<String>) -> (Vec<Vec<String>>, BTreeSet<String>) {
     let index = VolumeIndex::new(state);

@@ -78,7 +78,7 @@ pub(crate) fn new_run(
     for (unit, _) in index.users(name) {
         if let Some(other) = unit.volume_uses.iter().find(|used| state.backup_run(&used.name).is_some()) {
             return Err(StartError::Busy(format!(
-                "{} also uses volume {}, which is being backed up; try again afterwards",
+                "{} also uses volume {}, which is being backed up",
                 unit.service.spec.name, other.name
             )));
         }
@@ -104,7 +104,9 @@ pub(crate) fn finish(policy: &mut BackupPolicy, result: BackupResult, now: WallT
 pub(crate) fn suspend_after_restore(state: &State) -> impl Iterator<Item = Change> {
     state.backup_policies().map(|policy| {
         let suspended = "the cluster was restored from a backup".to_owned();
-        BackupPolicy { suspended, next: None, run: None, ..BackupPolicy::clone(policy) }.into_change()
+        // A failure may have been followed by backups that this state does not know about.
+        let last = policy.last_stored.clone();
+        BackupPolicy { suspended, last, next: None, run: None, ..BackupPolicy::clone(policy) }.into_change()
     })
 }
 

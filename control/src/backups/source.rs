@@ -2,7 +2,7 @@
 
 use super::destination::check_version;
 use crate::model::{
-    BackupSpec, CopyLocation, Mount, Node, NodeStatus, Service, Upload, VolumeKind, VolumeOrigin, VolumeScope,
+    BackupSpec, CopyLocation, Mount, Node, NodeStatus, Service, VolumeKind, VolumeOrigin, VolumeScope,
 };
 use crate::spelling::{sanitize_for_display, typo_hint};
 use crate::state::State;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// Why a run cannot start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartError {
-    /// The cause passes without a user's help, so a scheduled run waits.
+    /// The cause passes without a user's help, so a run waits.
     #[error("{0}")]
     Busy(String),
     /// A scheduled run fails.
@@ -59,7 +59,6 @@ pub fn unprotected_volumes(state: &State) -> Vec<String> {
     let is_unprotected = |name: &&String| {
         state.backup_policy(name).is_none()
             && crate::volume_copies::scratch_owner(name).is_none()
-            && !Upload::is_volume(name)
             && index.users(name).any(|(_, used)| used.is_writable && used.kind == VolumeKind::Named)
             && check_supported(state, &index, name).is_ok()
     };
@@ -138,9 +137,9 @@ pub(super) fn readable_copy<'a>(
     } else if node.status != NodeStatus::Ready {
         Err(Busy(format!("volume {name} is on {host}, which is not responding")))
     } else if volume.is_some_and(|volume| volume.transfer.is_some()) {
-        Err(Busy(format!("volume {name} is being moved; try again afterwards")))
+        Err(Busy(format!("volume {name} is being moved")))
     } else if volume.is_some_and(|it| it.scope == VolumeScope::Single && it.origin != VolumeOrigin::Stored) {
-        Err(Busy(format!("{host} is still setting up volume {name}; try again shortly")))
+        Err(Busy(format!("{host} is still setting up volume {name}")))
     } else if !has_copy {
         Err(Failed(format!("volume {name} is missing on {host}{}", state.restore_hint(name))))
     } else {

@@ -103,6 +103,7 @@ fn policies_that_cannot_work_are_rejected() {
     };
     rejects("dat", |_| {}, "did you mean `data`");
     rejects("cache", |_| {}, "agent uses a copy on each");
+    rejects("./data", |_| {}, "STACK_path.data");
     rejects("/srv", |_| {}, "host path");
     rejects("data", |it| it.destinations.clear(), "1 to 8 destinations");
     rejects("data", |it| it.destinations.push("node:m1".into()), "twice");
@@ -190,6 +191,15 @@ fn the_volumes_of_one_service_are_backed_up_in_turn() {
     set(&mut world, "two", |_| {}).unwrap();
     world.run_coarsely(MINUTE);
     assert_eq!(world.state.backup_run("two"), None);
+    for volume in ["one", "two"] {
+        let run = Request::ChangeBackup {
+            volume: volume.into(),
+            action: BackupAction::Run,
+            now: WallTime(world.now.0),
+        };
+        let admitted = admission::admit(&world.state, &run, world.now);
+        assert!(matches!(admitted, Err(admission::Rejection::Conflict(_))), "the client waits");
+    }
     succeed(&mut world, "one");
     succeed(&mut world, "two");
 }
@@ -293,11 +303,27 @@ fn a_clock_that_was_ahead_does_not_postpone_backups() {
 fn a_restored_cluster_has_no_runs_and_suspended_policies() {
     let mut world = scheduled();
     act(&mut world, "data", BackupAction::Run).unwrap();
+    act(&mut world, "data", BackupAction::Cancel).unwrap();
+    act(&mut world, "data", BackupAction::Run).unwrap();
     stop_writers(&mut world, true);
     let (hostname, addr) = ("new".into(), "10.9.1.1:2377".into());
     let description = Description { level: rswarm_control::level::LATEST, ..Description::default() };
     let node = BootstrapNode { hostname, addr, availability: Availability::Active, description };
     world.state = admission::restore(&world.state, &node, 99, world.now).unwrap().state;
     assert_eq!(run_id(&world), None);
+    assert!(!status(&world).contains("canceled"));
     assert_contains(status(&world), "suspended (the cluster was restored");
+}
+
+#[test]
+fn a_volume_without_a_policy_is_reported_and_looked_for_in_all_destinations() {
+    let mut world = scheduled();
+    service(&mut world, "app volume=shop_path.data");
+    assert_eq!(backups::unprotected_volumes(&world.state), ["shop_path.data"]);
+    secret(&mut world, "keys", "RESTIC_PASSWORD=a");
+    set(&mut world, "", |it| (it.destinations, it.credentials) = (vec!["node:n2".into()], "keys".into()))
+        .unwrap();
+    let searched = |volume| backups::restore::search_destinations(&world.state, volume);
+    assert_eq!(searched("data"), ["node:m1"]);
+    assert_eq!(searched("shop_path.data"), ["node:m1", "node:n2"]);
 }

@@ -281,7 +281,9 @@ impl Local {
             node_ids: backup.nodes().map(|node| node.id.to_string()).collect(),
             missing,
             missed: cron::missed_since_backup(&backup, WallTime(clock::now().0)),
-            has_volume_backups: backup.backup_policies().any(|policy| !policy.volume.is_empty()),
+            has_volume_backups: backup
+                .backup_policies()
+                .any(|policy| !policy.volume.is_empty() || backup.cluster_volumes().next().is_some()),
             has_backup_policies: backup.backup_policies().next().is_some(),
         })
     }

@@ -78,6 +78,7 @@ fn all_volumes_of_a_removed_node_are_restored_or_reported() {
     }
     run(first, &format!("node rm --force --keep-volumes {}", second.node_id())).success();
 
+    run(first, "volume backup rm wal").success();
     let restored = run(first, "volume restore --all");
     assert_eq!((restored.code, restored.out.lines().count()), (1, 2), "{}", restored.err);
     assert!(restored.err.contains("volume reset cache"), "{}", restored.err);

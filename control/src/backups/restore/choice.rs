@@ -81,6 +81,13 @@ impl Catalog {
             .ok_or_else(|| self.not_found(volume, LATEST))
     }
 
+    /// A warning if the newest snapshot is less than half the size of an earlier one, as after `volume reset`.
+    pub fn shrink_warning(&self, volume: &str) -> Option<String> {
+        let (_, newest) = self.newest(|_| true)?;
+        let (_, larger) = self.newest(|it| it.total_bytes / 2 > newest.total_bytes)?;
+        Some(format!("the latest backup of {volume} is less than half the size of {}", describe(larger)))
+    }
+
     /// The first destination wins a tie.
     fn newest(&self, matches: impl Fn(&SnapshotInfo) -> bool) -> Option<&(String, SnapshotInfo)> {
         self.snapshots.iter().rev().filter(|(_, it)| matches(it)).max_by_key(|(_, it)| it.time)

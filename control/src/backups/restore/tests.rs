@@ -190,3 +190,14 @@ fn a_constraint_on_a_vanished_node_needs_a_fix_or_a_node_of_that_name() {
     testbed.alter(nodes[2], |node| node.description.level = level::VOLUME_OBJECTS - 1);
     assert!(placement(&testbed, "data", "n1").contains("upgrade it first"));
 }
+
+#[test]
+fn a_much_smaller_latest_snapshot_causes_a_warning() {
+    for (sizes, warns) in [([90, 9, 9], true), ([9, 90, 60], false)] {
+        let snapshots = sizes.into_iter().zip(1..).map(|(total_bytes, time)| {
+            (String::new(), SnapshotInfo { total_bytes, time: WallTime(time), ..SnapshotInfo::default() })
+        });
+        let catalog = Catalog { snapshots: snapshots.collect(), errors: Vec::new() };
+        assert_eq!(catalog.shrink_warning("data").is_some(), warns);
+    }
+}

@@ -29,11 +29,17 @@ impl Run {
     /// Copies the whole volume while its writers run.
     pub(super) async fn pre_copy(&self, data: &Path) -> Result<StagedCopy> {
         let (store, data) = (self.shared.host.store.clone(), data.to_owned());
-        let staged = host_path::run(&self.job.volume, move || store.begin_staging(&data))
+        let name = self.job.volume.clone();
+        let staged = host_path::run(&self.job.volume, move || store.begin_staging(&name, &data))
             .await?
             .map_err(copy_error)?;
         self.handle.begin_step("copying the volume", staged.total_bytes);
         Ok(self.copy_round(staged, Writers::Running).await?.0)
+    }
+
+    /// Copies a volume whose files the `before` hook has made consistent.
+    pub(super) async fn copy_after_hook(&self, data: &Path) -> Result<StagedCopy> {
+        Ok(self.copy_round(self.pre_copy(data).await?, Writers::Stopped).await?.0)
     }
 
     /// Completes the copy with the writers frozen. Also returns how long they were.
@@ -129,7 +135,9 @@ impl Run {
 
 fn copy_error(error: io::Error) -> anyhow::Error {
     let fix = match error.kind() {
-        io::ErrorKind::StorageFull => "; free some space, or use --consistency hook, which needs no copy",
+        io::ErrorKind::StorageFull => {
+            "; free some space, or use --consistency hook, which copies only relative mounts"
+        }
         _ => "",
     };
     anyhow!("cannot copy the volume on its node: {error}{fix}")

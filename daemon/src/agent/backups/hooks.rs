@@ -48,7 +48,7 @@ impl BackupHost {
         self.executor
             .run_hook(container, command, limit)
             .await
-            .map_err(|why| anyhow!("the {name} hook {why}"))
+            .map_err(|why| anyhow!("the {name} hook {}", why.replace(char::is_control, " ")))
     }
 
     /// Runs the `after` hook if it is owed, and records the outcome.

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use futures_util::future::join_all;
 use rswarm_containers::host_path;
 use rswarm_containers::volume::staging::TemporaryCopy;
-use rswarm_control::model::{BackupSpec, Consistency};
+use rswarm_control::model::{BackupSpec, Consistency, Upload};
 use rswarm_control::time::WallTime;
 use rswarm_control::volume_copies::{CopyStep, active_copy, next_step};
 use rswarm_proto::v1 as pb;
@@ -121,6 +121,10 @@ impl Run {
     ) -> Result<Option<TemporaryCopy>> {
         if self.spec.consistency == Consistency::Hook {
             self.run_before(record).await?;
+            // Only a copy includes the merge base.
+            if Upload::is_volume(&self.job.volume) {
+                return Ok(Some(self.copy_after_hook(data).await?.finish()));
+            }
             self.upload_to_all(data, targets, record).await;
             return Ok(None);
         }

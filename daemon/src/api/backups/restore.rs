@@ -11,7 +11,7 @@ use download::{download, is_lost, wait_until};
 use pb::restore_volume_event::{Done, What};
 use rswarm_control::admission::{self, Request};
 use rswarm_control::backups::restore::{self as plan, LATEST};
-use rswarm_control::model::{Node, VolumeOrigin};
+use rswarm_control::model::{Node, Upload, VolumeOrigin};
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
 use std::time::Duration;
@@ -74,7 +74,8 @@ impl RestoreJob {
             let target = if target_volume.is_empty() { volume } else { target_volume };
             return self.restore_group(std::slice::from_ref(target)).await;
         }
-        let names = self.source.volumes().await?;
+        let mut names = self.source.volumes().await?;
+        names.extend(self.find_lost_without_policy().await);
         let (groups, usable) = plan::group_missing(&self.source.state, names.clone());
         for name in usable {
             self.send(&name, What::Warning(format!("skipped volume {name}, which has a current copy"))).await;
@@ -88,8 +89,8 @@ impl RestoreJob {
                 _ if names.contains(name) => continue,
                 true => What::Warning(format!("{what} is lost, and no backup of it was found")),
                 false => What::Error(format!(
-                    "no backup was found, and {waiting} cannot start without it\nhelp: `rswarm volume reset {name}` \
-                     starts empty"
+                    "no backup was found, and {waiting} cannot start without it\nhelp: --from names another \
+                     destination, and `rswarm volume reset {name}` starts empty"
                 )),
             };
             self.send(name, event).await;
@@ -100,6 +101,30 @@ impl RestoreJob {
             }
             false => Ok(()),
         }
+    }
+
+    /// The lost volumes that have backups but no policy. Unknown volumes may have been removed on purpose, so they
+    /// only cause a warning.
+    async fn find_lost_without_policy(&self) -> Vec<String> {
+        let (state, (others, errors)) = (&self.source.state, self.source.other_volumes().await);
+        for error in errors {
+            self.send("", What::Warning(format!("more backups may exist: {}", error.message()))).await;
+        }
+        let (lost, mut found) = (plan::lost_volumes(state), Vec::new());
+        for name in plan::group_missing(state, others).0.concat() {
+            let warning = if lost.iter().any(|(volume, _)| volume.name == name) {
+                found.push(name.clone());
+                format!(
+                    "volume {name} has no backup policy; create one with `rswarm volume backup set {name}`"
+                )
+            } else {
+                format!(
+                    "skipped volume {name}, which has no backup policy; `rswarm volume restore {name} latest` restores it"
+                )
+            };
+            self.send(&name, What::Warning(warning)).await;
+        }
+        found
     }
 
     /// Reports a result for each volume.
@@ -152,7 +177,17 @@ impl RestoreJob {
         let snapshot =
             to_message(volume, catalog.choose(state, volume, &request.snapshot).map_err(rejected)?);
         plan::check_target(state, target, request.replace).map_err(rejected)?;
+        if Upload::is_volume(target) {
+            let warning = format!(
+                "project files that have changed since the backup are merged into {target}, except those that its \
+                 containers had changed too"
+            );
+            self.send(target, What::Warning(warning)).await;
+        }
         if request.snapshot == LATEST {
+            if let Some(warning) = catalog.shrink_warning(volume) {
+                self.send(target, What::Warning(warning)).await;
+            }
             for error in catalog.errors {
                 self.send(target, What::Warning(format!("a newer backup of {volume} may exist: {error}")))
                     .await;

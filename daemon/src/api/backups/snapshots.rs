@@ -5,7 +5,7 @@ use crate::backups::{Access, Repository, resolve};
 use futures_util::future::join_all;
 use rswarm_control::admission::has_level;
 use rswarm_control::backups::SnapshotInfo;
-use rswarm_control::backups::restore::{Catalog, check_name};
+use rswarm_control::backups::restore::{Catalog, check_name, known_destinations, search_destinations};
 use rswarm_control::level;
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
@@ -57,13 +57,30 @@ impl Source {
 
     /// The volumes in the named destination, or else those with a policy.
     pub(super) async fn volumes(&self) -> Result<BTreeSet<String>, Status> {
-        let name = &self.given.destination;
-        let volumes = if name.is_empty() {
-            self.state.backup_policies().map(|policy| policy.volume.clone()).collect()
-        } else {
-            let volumes = Repository::new(&self.access, &self.destination("", name)?, "").volumes().await;
-            volumes.map_err(|error| Status::failed_precondition(format!("cannot read {name}: {error:#}")))?
-        };
+        if !self.given.destination.is_empty() {
+            return self.volumes_in(&self.given.destination).await;
+        }
+        let volumes = self.state.backup_policies().map(|policy| policy.volume.clone());
+        Ok(volumes.filter(|volume| check_name(volume).is_ok()).collect())
+    }
+
+    /// The volumes without a policy in the destinations of the policies, and an error for each unreadable destination.
+    pub(super) async fn other_volumes(&self) -> (BTreeSet<String>, Vec<Status>) {
+        let (mut volumes, mut errors) = (BTreeSet::<String>::new(), Vec::new());
+        if self.given.destination.is_empty() {
+            let names = known_destinations(&self.state);
+            for listed in join_all(names.iter().map(|name| self.volumes_in(name))).await {
+                errors.extend(listed.map(|found| volumes.extend(found)).err());
+            }
+        }
+        volumes.retain(|volume| self.state.backup_policy(volume).is_none());
+        (volumes, errors)
+    }
+
+    async fn volumes_in(&self, name: &str) -> Result<BTreeSet<String>, Status> {
+        let volumes = Repository::new(&self.access, &self.destination("", name)?, "").volumes().await;
+        let volumes =
+            volumes.map_err(|error| Status::failed_precondition(format!("cannot read {name}: {error:#}")))?;
         Ok(volumes.into_iter().filter(|volume| check_name(volume).is_ok()).collect())
     }
 
@@ -72,16 +89,9 @@ impl Source {
         if !volume.is_empty() {
             check_name(volume).map_err(rejected)?;
         }
-        let names = match (self.given.destination.as_str(), self.state.backup_policy(volume)) {
-            ("", Some(policy)) => policy.spec.destinations.clone(),
-            ("", None) => {
-                let subject =
-                    if volume.is_empty() { "the cluster".into() } else { format!("volume {volume}") };
-                return Err(Status::not_found(format!(
-                    "{subject} has no backup policy\nhelp: name the destination with --from"
-                )));
-            }
-            (name, _) => vec![name.to_owned()],
+        let names = match self.given.destination.as_str() {
+            "" => search_destinations(&self.state, volume),
+            name => vec![name.to_owned()],
         };
         let lists = join_all(names.iter().map(|name| self.read(volume, name))).await;
         let mut catalog = Catalog::default();
@@ -90,6 +100,13 @@ impl Source {
                 Ok(snapshots) => catalog.snapshots.extend(snapshots.into_iter().map(|it| (name.clone(), it))),
                 Err(error) => catalog.errors.push(error),
             }
+        }
+        let is_guess = self.given.destination.is_empty() && self.state.backup_policy(volume).is_none();
+        if is_guess && catalog.snapshots.is_empty() {
+            let subject = if volume.is_empty() { "the cluster".into() } else { format!("volume {volume}") };
+            catalog.errors.insert(0, format!("{subject} has no backup policy"));
+            let why = catalog.errors.join("; ");
+            return Err(Status::not_found(format!("{why}\nhelp: name the destination with --from")));
         }
         Ok(catalog)
     }
