@@ -102,7 +102,7 @@ pub use control_loop::{ControlLoop, tick};
 pub use ids::{ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
 pub use liveness::Heartbeats;
 pub use plan::Plan;
-pub use service_warnings::service_warnings;
+pub use service_warnings::{cron_job_warnings, service_warnings};
 pub use state::events;
 pub use state::{
     ApplyResult, Change, NewTask, Proposal, Report, RequestCache, RequestId, Rollback, Snapshot,

@@ -24,6 +24,18 @@ pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
     warnings
 }
 
+/// The warnings that apply to each run of a cron job.
+pub fn cron_job_warnings(state: &State, name: &str) -> Vec<String> {
+    let Some((state, run)) = state.cron_job(name).map(|job| state.with_next_run(job)) else {
+        return Vec::new();
+    };
+    let mut warnings = Vec::from_iter(unschedulable::global_service_reasons(&state, run));
+    warnings.extend(api_programs::missing_role_warning(&state, run));
+    warnings.extend(api_programs::full_access_warning(&state, run));
+    warnings.extend(conditions::unenforced_limit_warnings(&state, run));
+    warnings
+}
+
 /// A warning if tasks of a global service cannot be updated because their nodes are paused.
 pub(crate) fn paused_nodes_warning(state: &State, id: ServiceId) -> Option<String> {
     let service = state.service(id)?;

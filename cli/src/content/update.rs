@@ -90,6 +90,9 @@ impl Update {
         if !updated.changed {
             return wait.print_notes(cx, &[format!("{kind} {name} is unchanged")]);
         }
+        for job in &updated.cron_jobs {
+            wait.print_notes(cx, &[format!("cron job {job} uses the new version from its next run")])?;
+        }
         wait_for_updates(cx, &mut client, &updated.services, &wait).await
     }
 }

@@ -90,6 +90,7 @@ pub async fn request(
         contents,
         author: crate::change_author(),
         resolve_image: resolve_image.into(),
+        supports_schedules: true,
         ..(&set).into()
     })
 }

@@ -55,8 +55,8 @@ pub use uploads::introduced as introduced_uploads;
 pub use volume::VolumeAction;
 
 pub use set::{
-    Done, ObjectOutcome, OwnedObjects, field_names, find_release, limit_created_paths, object_outcomes,
-    objects_by_owner, set_warnings,
+    Done, ObjectOutcome, OwnedObjects, check_older_client, field_names, find_release, limit_created_paths,
+    object_outcomes, objects_by_owner, set_warnings,
 };
 
 use crate::ids::{NodeId, PayloadId, RaftId};

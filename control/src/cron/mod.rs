@@ -52,8 +52,9 @@ pub(crate) fn format_time(job: &CronJob, at: WallTime) -> String {
 /// Brings all cron jobs up to date, and returns the runs that were started or stopped. Runs beyond `starts_left` wait
 /// for the pass that this one's changes cause.
 pub(crate) fn reconcile(builder: &mut PlanBuilder, starts_left: &mut usize) -> Vec<ServiceId> {
-    let Some(now) = builder.wall_now else { return Vec::new() };
     let mut jobs: Vec<Arc<CronJob>> = builder.state().cron_jobs().cloned().collect();
+    jobs.iter().for_each(|job| runs::update_waiting(builder, job));
+    let Some(now) = builder.wall_now else { return Vec::new() };
     jobs.sort_by_cached_key(|job| job.next.map(|next| next.after(job.offset())));
     times::forget_removed(builder);
     let mut changed = Vec::new();

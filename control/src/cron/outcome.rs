@@ -1,6 +1,6 @@
 //! Decides whether a run has succeeded or failed.
 
-use crate::convergence::total_task_count;
+use crate::convergence::{blocked_reason, total_task_count};
 use crate::model::{Availability, Service, Task};
 use crate::orchestrator::{format_seconds, is_done, open_slots, was_interrupted, will_not_restart};
 use crate::state::State;
@@ -43,6 +43,7 @@ pub(super) fn outcome(state: &State, service: &Service, now: Timestamp) -> Optio
     let is_overdue = service.expired_at.is_some() || service.job_deadline_at().is_some_and(|due| due <= now);
     is_overdue.then(|| {
         let waiting = attempts.find(|task| !task.note.is_empty()).map(|task| format!(": {}", task.note));
+        let waiting = waiting.or_else(|| Some(format!(": it {}", blocked_reason(state, service)?)));
         let deadline = format_seconds(service.spec.mode.deadline());
         Err(format!("stopped at its deadline after {deadline}{}", waiting.unwrap_or_default()))
     })

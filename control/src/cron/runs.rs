@@ -12,6 +12,26 @@ use std::time::Duration;
 /// How long a manual run is kept in any case, so that `cron run` can read its logs.
 const MANUAL_RETENTION: Duration = Duration::from_secs(10);
 
+/// Gives the current template to runs that still wait for their dependencies. Otherwise, the dependencies of one
+/// release would start the job of another.
+pub(super) fn update_waiting(builder: &mut PlanBuilder, job: &CronJob) {
+    for run in job.active_runs() {
+        let service = run.service.and_then(|id| builder.state().service(id));
+        let Some(service) = service.filter(|it| it.held).cloned() else { continue };
+        let spec = job.run_spec(run);
+        if spec != service.spec {
+            builder.propose(Change::UpdateService {
+                service: service.id,
+                version: service.meta.version,
+                spec: Box::new(spec),
+                endpoint: service.endpoint.clone(),
+                author: service.author.clone(),
+                rollback: None,
+            });
+        }
+    }
+}
+
 pub(super) fn record_results(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
     for run in job.active_runs() {
         let service = run.service.and_then(|id| builder.state().service(id)).cloned();

@@ -132,10 +132,12 @@ impl Service {
         }
     }
 
-    /// When the current run of a job is stopped, if it has begun and has a deadline.
+    /// When the current run of a job is stopped, if it has begun and has a deadline. For a cron job's run, the deadline
+    /// also limits the wait for dependencies.
     pub fn job_deadline_at(&self) -> Option<Timestamp> {
         let deadline = self.spec.mode.deadline();
-        (!deadline.is_zero() && !self.held).then(|| self.version_since.after(deadline))
+        (!deadline.is_zero() && (!self.held || self.run_of.is_some()))
+            .then(|| self.version_since.after(deadline))
     }
 
     /// The networks on which other services can resolve this service's name.

@@ -2,6 +2,7 @@
 
 use super::{Kind, Problem, Severity, Subject};
 use crate::model::{CronJob, CronRun, CronRunState};
+use crate::orchestrator::unmet_dependencies;
 use crate::state::State;
 use crate::time::Timestamp;
 use crate::unschedulable;
@@ -17,7 +18,7 @@ pub(super) fn summarize_runs(state: &State, found: &mut Vec<Problem>, now: Times
     found.extend(state.cron_jobs().filter_map(|job| {
         let degraded = blocked_run(state, job, &of_runs).or_else(|| bad_result(job));
         let severity = if degraded.is_some() { Severity::Degraded } else { Severity::Warning };
-        let (run, message) = degraded.or_else(|| overrun(job))?;
+        let (run, message) = degraded.or_else(|| overrun(job)).or_else(|| recent_miss(job))?;
         Some(Problem {
             severity,
             kind: Kind::Cron,
@@ -44,7 +45,12 @@ fn blocked_run<'a>(state: &State, job: &'a CronJob, of_runs: &[Problem]) -> Opti
                         .then(|| unschedulable::global_service_reasons(state, id));
                     reasons?.into_iter().next()
                 };
-                problem.map(|it| it.message.clone()).or_else(without_nodes)?
+                let without_dependency = || {
+                    let (name, _) = unmet_dependencies(state, state.service(id)?)
+                        .find(|(name, _)| state.service_by_name(name).is_none())?;
+                    Some(format!("it waits for {name}, which was removed"))
+                };
+                problem.map(|it| it.message.clone()).or_else(without_dependency).or_else(without_nodes)?
             }
             None => {
                 let mut tasks = job
@@ -71,6 +77,13 @@ fn bad_result(job: &CronJob) -> Option<(&CronRun, String)> {
         CronRunState::Missed => Some((run, run.message.clone())),
         _ => None,
     }
+}
+
+/// Reports missed times until a run succeeds that was due after the outage. The catch-up run does not count.
+fn recent_miss(job: &CronJob) -> Option<(&CronRun, String)> {
+    let missed = job.history.iter().rfind(|run| run.state == CronRunState::Missed)?;
+    let mut later = job.history.iter().filter(|run| Some(run.scheduled_at) > missed.finished_at);
+    later.all(|run| run.state != CronRunState::Succeeded).then(|| (missed, missed.message.clone()))
 }
 
 /// Reports runs that take so much longer than the schedule's interval that they may hang.

@@ -28,6 +28,9 @@ const FIELDS: [(&str, &str); 6] = [
     ("day of week", "0-7, SUN-SAT, `5L`, `5#2`"),
 ];
 
+/// The first and last distinct value of each field.
+const CYCLES: [(u64, u64); 6] = [(0, 59), (0, 59), (0, 23), (1, 31), (1, 12), (0, 6)];
+
 pub(super) enum Expression {
     /// `@every`, in milliseconds.
     Interval(u64),
@@ -80,8 +83,11 @@ pub(super) fn parse(text: &str) -> Result<Expression, String> {
     if first.starts_with("cron_tz=") || first.starts_with("tz=") {
         return Err("set the time zone with `--timezone`, or with `timezone` in a Compose file".into());
     }
-    if text.contains('?') {
-        return Err("Quartz's `?` is not supported; use `*`, and note that Monday is 1 here".into());
+    // Quartz has six or seven fields, and numbers the weekdays differently.
+    if text.contains('?') && words.len() > 5 {
+        return Err(
+            "Quartz's `?` is only supported with five fields; use `*`, and note that Monday is 1 here".into(),
+        );
     }
     match (first.as_str(), words.as_slice()) {
         ("@every", [_, rest @ ..]) => parse_interval(&rest.join(" ")),
@@ -115,10 +121,12 @@ fn parse_interval(text: &str) -> Result<Expression, String> {
 }
 
 fn parse_fields(words: [&str; 6]) -> Result<Expression, String> {
-    let [_, minute, hour, day, _, weekday] = words.map(|word| word.starts_with('*'));
+    let fields =
+        (0..words.len()).map(|index| normalize_field(index, words[index])).collect::<Result<Vec<_>, _>>()?;
+    let [_, minute, hour, day, _, weekday] = words.map(|word| word.starts_with(['*', '?']));
     // As in Vixie cron, either day field may match, unless one of them starts with `*`.
     let parser = CronParser::builder().dom_and_dow(day || weekday).build();
-    let fields = parser.parse(&words.join(" ")).map_err(|_| describe_invalid_field(words))?.pattern;
+    let fields = parser.parse(&fields.join(" ")).map_err(|_| describe_invalid_field(words, &fields))?.pattern;
     Ok(Expression::Pattern(Box::new(Pattern {
         hours: fields.hours.values(),
         minutes: fields.minutes.values(),
@@ -128,11 +136,30 @@ fn parse_fields(words: [&str; 6]) -> Result<Expression, String> {
     })))
 }
 
+/// Rewrites `?` and `5/20` as Kubernetes reads them, and rejects a step that is longer than its field's cycle.
+fn normalize_field(index: usize, word: &str) -> Result<String, String> {
+    let (first, last) = CYCLES[index];
+    let count = last - first + 1;
+    let normalize = |item: &str| match item.split_once('/') {
+        Some((_, step)) if step.parse::<u64>().is_ok_and(|step| step > count) => Err(format!(
+            "the step {step} exceeds the {count} values of the {} field; for a longer interval, use \
+             `@every`, as in `@every 90m`",
+            FIELDS[index].0
+        )),
+        Some((start, step)) if !start.is_empty() && !start.contains(['*', '-']) => {
+            Ok(format!("{start}-{last}/{step}"))
+        }
+        _ => Ok(item.to_owned()),
+    };
+    let items: Result<Vec<_>, _> = word.replace('?', "*").split(',').map(normalize).collect();
+    Ok(items?.join(","))
+}
+
 /// croner's errors do not name the field, so each is parsed by itself.
-fn describe_invalid_field(words: [&str; 6]) -> String {
+fn describe_invalid_field(words: [&str; 6], normalized: &[String]) -> String {
     let is_invalid = |index: &usize| {
         let mut alone = ["*"; 6];
-        alone[*index] = words[*index];
+        alone[*index] = &normalized[*index];
         CronParser::new().parse(&alone.join(" ")).is_err()
     };
     let index = (0..words.len()).find(is_invalid).unwrap_or_default();

@@ -85,12 +85,24 @@ fn expressions_support_names_seconds_macros_and_modifiers() {
 }
 
 #[test]
+fn kubernetes_expressions_are_accepted() {
+    check("0 0 ? * 1", "", "08-01", "08-02, 08-09");
+    check("0 0 13 * ?", "", "08-01", "08-13, 09-13");
+    check("5/20 * * * *", "", "08-01 00:10", "08-01 00:25, 08-01 00:45, 08-01 01:05");
+    check("0 0 * * MON/2", "", "08-01", "08-02, 08-04, 08-06, 08-09");
+    check("*/60 * * * *", "", "08-01", "08-01 01:00, 08-01 02:00");
+}
+
+#[test]
 fn rejections_name_the_cause() {
     for (expressions, zone, expected) in [
         ("@reboot", "", "--mode global-job"),
         ("@dayly", "", "`@daily`"),
         ("CRON_TZ=Europe/Berlin 0 2 * * *", "", "--timezone"),
         ("0 0 12 ? * 2", "", "Quartz"),
+        ("*/90 * * * *", "", "`@every`"),
+        ("0 1,2/36 * * *", "", "24 values of the hour"),
+        ("5/20 24 ? * *", "", "not a valid hour"),
         ("", "", "found 0"),
         ("0 0 0 * * * 2027", "", "found 7"),
         ("0 24 * * *", "", "`24` is not a valid hour; use 0-23"),

@@ -1,6 +1,7 @@
 //! Cron jobs in the state, and the changes that follow from them.
 
 use super::{Change, State};
+use crate::ids::ServiceId;
 use crate::model::{CronJob, CronRun, CronRunState, EnvVar, Service, ServiceSpec};
 use crate::schedule::format_utc;
 use crate::time::WallTime;
@@ -13,6 +14,14 @@ impl State {
     /// The cron job with this name.
     pub fn cron_job(&self, name: &str) -> Option<&Arc<CronJob>> {
         self.cron_jobs.get(name)
+    }
+
+    /// A copy in which a service stands for the next run of a cron job.
+    pub(crate) fn with_next_run(&self, job: &CronJob) -> (Self, ServiceId) {
+        let (mut state, run) = (self.clone(), Arc::new(job.placeholder_service()));
+        state.cron_jobs.remove(&job.name);
+        state.put_service(run.clone());
+        (state, run.id)
     }
 
     /// Whether a service is a run whose interrupted tasks must not be replaced.

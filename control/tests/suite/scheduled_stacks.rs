@@ -4,7 +4,7 @@ use crate::world::{World, capacity, spec};
 use rswarm_control::WallTime;
 use rswarm_control::admission::{
     BackupAction, CronAction, Done, EmptyCluster, Request, RequestResult, apply_cron_defaults,
-    object_outcomes, set_warnings,
+    check_older_client, object_outcomes, set_warnings,
 };
 use rswarm_control::dry_run::simulate;
 use rswarm_control::model::*;
@@ -282,4 +282,70 @@ fn validation_without_a_cluster_assumes_that_nodes_and_external_credentials_exis
     let mut set = DeclaredSet { contents: Vec::new(), ..Shop::new().set };
     set.backups.values_mut().for_each(|it| it.destinations.push("node:n9".into()));
     EmptyCluster::new().and_then(|cluster| cluster.check(set)).expect("a valid set");
+}
+
+#[test]
+fn an_older_client_cannot_drop_schedules() {
+    let mut shop = Shop::deployed();
+    let old = DeclaredSet { cron_jobs: [].into(), backups: [].into(), ..shop.set.clone() };
+    assert!(check_older_client(&shop.world.state, &shop.set).is_ok());
+    shop.deploy(|set| set.backups.clear());
+    assert!(check_older_client(&shop.world.state, &old).is_err());
+    shop.deploy(|set| set.cron_jobs.clear());
+    assert!(check_older_client(&shop.world.state, &old).is_err());
+    shop.deploy(|set| set.clone_from(&old));
+    assert!(check_older_client(&shop.world.state, &old).is_ok());
+}
+
+/// A shop whose second release has a run that waits for a migration.
+fn with_waiting_run() -> Shop {
+    let mut shop = Shop::new();
+    apply_cron_defaults(&mut shop.set.services[0].spec);
+    reschedule(&mut shop.set);
+    let report = &mut shop.set.services[1].spec;
+    report.mode =
+        Mode::ReplicatedJob { completions: 1, max_concurrent: 0, deadline: Duration::from_secs(30) };
+    report.depends_on.insert("db".into(), Condition::Completed);
+    shop.deploy(|_| ());
+    shop.deploy(|set| mount_data(&mut set.services[1].spec));
+    shop.change_report(CronAction::Run);
+    shop
+}
+
+#[test]
+fn a_waiting_run_follows_a_rollback() {
+    let mut shop = with_waiting_run();
+    let mounts =
+        |shop: &Shop| shop.world.state.services().find(|it| it.held).map(|it| it.spec.task.mounts().count());
+    assert_eq!(mounts(&shop), Some(1));
+    shop.roll_back(1);
+    assert_eq!(mounts(&shop), Some(0));
+}
+
+#[test]
+fn the_deadline_limits_the_wait_for_dependencies() {
+    let mut shop = with_waiting_run();
+    shop.world.run(Duration::from_secs(35));
+    let message = &shop.report().last_result().expect("a failure").message;
+    assert!(message.contains("deadline") && message.contains("db to complete"), "{message}");
+    let migration = shop.world.state.tasks().next().expect("a task").id;
+    shop.world.exit(migration, 0);
+    shop.world.run(Duration::from_secs(10));
+    assert!(shop.world.state.tasks().all(|it| it.service_name == "db"));
+}
+
+#[test]
+fn a_cron_job_that_fits_no_node_gets_a_warning() {
+    let mut shop = Shop::deployed();
+    assert!(rswarm_control::cron_job_warnings(&shop.world.state, "report").is_empty());
+    shop = Shop::new();
+    shop.deploy(|set| {
+        let report = &mut set.services[1].spec;
+        report.mode = Mode::GlobalJob { deadline: Duration::ZERO };
+        Arc::make_mut(&mut report.task)
+            .placement
+            .constraints
+            .push("node.hostname==n9".parse().expect("a constraint"));
+    });
+    assert!(!rswarm_control::cron_job_warnings(&shop.world.state, "report").is_empty());
 }

@@ -100,7 +100,11 @@ pub(super) fn update_content_response(
     let revision = |state: &State, id| state.service(id).map(|service| service.revision);
     let users = after.services().filter(|service| service.spec.uses_content(content));
     let services = users.filter(|service| revision(before, service.id) != revision(after, service.id));
+    let cron_jobs = after.cron_jobs().filter(|cron| {
+        cron.job.uses_content(content) && before.cron_job(&cron.name).is_some_and(|old| old.job != cron.job)
+    });
     pb::UpdateContentResponse {
+        cron_jobs: cron_jobs.map(|cron| cron.name.clone()).collect(),
         id: content.to_string(),
         changed: version(before) != version(after),
         services: services.map(|service| service.spec.name.clone()).collect(),

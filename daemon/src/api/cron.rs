@@ -7,7 +7,7 @@ use crate::rpc::container_access::is_viewer;
 use rswarm_control::admission::{CronAction, Request as AdmissionRequest, find_cron_job};
 use rswarm_control::model::{CronJob, CronSpec};
 use rswarm_control::state::{RequestId, State};
-use rswarm_control::{WallTime, cron, volumes};
+use rswarm_control::{WallTime, cron, cron_job_warnings, volumes};
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
@@ -106,6 +106,7 @@ impl Control {
             false => CronAction::Create { spec, job, networks },
         };
         let (state, _) = self.change_cron_job(request_id, &name, action).await?;
+        warnings.extend(cron_job_warnings(&state, &name));
         put_response(&state, &name, warnings)
     }
 

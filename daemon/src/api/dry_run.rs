@@ -149,6 +149,9 @@ impl Control {
             }
             Some(What::ApplySet(wire)) => {
                 let mut set = set::read(wire.clone())?;
+                if !wire.supports_schedules {
+                    rswarm_control::admission::check_older_client(&state, &set).map_err(rejected)?;
+                }
                 set.compose.iter_mut().for_each(|project| project.node = origin_node.parse().ok());
                 let warnings = match set_images::keep_existing_digests(&state, &mut set, wire.resolve_image())
                 {

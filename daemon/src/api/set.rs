@@ -6,13 +6,13 @@ use super::set_images;
 use futures_util::future::try_join_all;
 use prost::Message;
 use rswarm_control::admission::{
-    DeclaredSet, OwnedObjects, Request as AdmissionRequest, find_release, object_outcomes, objects_by_owner,
-    set_warnings,
+    DeclaredSet, OwnedObjects, Request as AdmissionRequest, check_older_client, find_release,
+    object_outcomes, objects_by_owner, set_warnings,
 };
 use rswarm_control::model::{ContentKind, CronJob, DeclaredService, Release};
 use rswarm_control::rollout::RequestCommit;
 use rswarm_control::state::State;
-use rswarm_control::{service_warnings, uploads, volumes};
+use rswarm_control::{cron_job_warnings, service_warnings, uploads, volumes};
 use rswarm_proto::v1 as pb;
 use tonic::{Request, Status};
 
@@ -28,10 +28,13 @@ impl Control {
         let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
         let request = request.into_inner();
         let (author, resolve) = (request.author.clone(), request.resolve_image());
-        let abandons = request.abandon_data;
+        let (abandons, supports_schedules) = (request.abandon_data, request.supports_schedules);
         let mut set = read(request)?;
         set.compose.iter_mut().for_each(|project| project.node = origin_node.parse().ok());
         let before = self.read_linearizable().await?;
+        if !supports_schedules {
+            check_older_client(&before, &set).map_err(rejected)?;
+        }
         let needs_lookup = set_images::keep_existing_digests(&before, &mut set, resolve);
         let repeated = request_id.is_some_and(|id| before.stored_response(id).is_some());
         let ResolvedImages { images, warnings } = match repeated || !needs_lookup {
@@ -151,6 +154,9 @@ pub(super) fn apply_set_response(
             response.warnings.extend(former.flat_map(|former| {
                 uploads::volume_switch_warnings(former.desired_spec(), service.desired_spec())
             }));
+        }
+        if outcome.kind == "cron job" {
+            response.warnings.extend(cron_job_warnings(after, &outcome.name));
         }
         response.objects.push(object);
     }

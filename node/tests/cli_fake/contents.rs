@@ -25,7 +25,12 @@ pub fn create(request: Request<pb::CreateContentRequest>) -> RpcResult<pb::Creat
 }
 
 pub fn update() -> RpcResult<pb::UpdateContentResponse> {
-    ok(pb::UpdateContentResponse { id: CONTENT.into(), changed: true, services: vec!["web".into()] })
+    ok(pb::UpdateContentResponse {
+        id: CONTENT.into(),
+        changed: true,
+        services: vec!["web".into()],
+        cron_jobs: Vec::new(),
+    })
 }
 
 pub fn remove(request: Request<pb::RemoveContentRequest>) -> RpcResult<pb::RemoveContentResponse> {

@@ -23,6 +23,7 @@ pub use fields::names as field_names;
 pub use owned::{OwnedObjects, objects_by_owner};
 pub use release::find_release;
 pub use result::{Done, ObjectOutcome, object_outcomes};
+pub use scheduled::check_older_client;
 pub use warnings::set_warnings;
 
 use super::{AdmissionResult, DataPolicy, Rejection, RequestResult, validate};

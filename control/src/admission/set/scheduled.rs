@@ -4,12 +4,28 @@ use super::super::{Rejection, attachment, backup, cron, uploads};
 use super::compose;
 use super::declaration::{check_ownership, compose_project, new_declaration};
 use super::fields::keep_undeclared;
-use super::owned::resolve_owner;
+use super::owned::{OwnedObjects, resolve_owner};
 use crate::model::{BackupSpec, CronSpec, Declaration, DeclaredService, DeclaredSet};
 use crate::state::{Change, State};
 use std::collections::BTreeSet;
 
 type Changes = Result<Vec<Change>, Rejection>;
+
+/// Checks a set from a client that may have ignored `x-cron` and `x-backup`.
+///
+/// # Errors
+/// The deployed stack declares cron jobs or backup policies, and the set has none.
+pub fn check_older_client(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {
+    let owned = OwnedObjects::for_owner(state, &set.owner).only_declared();
+    let has_schedules = !owned.cron_jobs.is_empty() || !owned.backups.is_empty();
+    if has_schedules && set.cron_jobs.is_empty() && set.backups.is_empty() {
+        return Err(Rejection::FailedPrecondition(format!(
+            "stack {} uses x-cron or x-backup, which this client would drop\nhelp: upgrade rswarm on this machine",
+            set.owner
+        )));
+    }
+    Ok(())
+}
 
 pub(super) fn declare_cron_job(
     state: &State,

@@ -135,3 +135,15 @@ fn restoring_an_old_backup_starts_nothing_and_reports_the_missed_times() {
     assert_eq!(states(&world), "failed missed");
     assert!(world.state.tasks().all(|task| !task.is_wanted()), "the interrupted run does not execute again");
 }
+
+#[test]
+fn a_catch_up_run_does_not_hide_missed_times() {
+    let mut world = cluster_with(on("30 2 * * *"), template("done"));
+    jump_to(&mut world, DAY + 2 * HOUR + 40 * MINUTE);
+    run_until(&mut world, DAY + 2 * HOUR + 41 * MINUTE);
+    assert_eq!(states(&world), "missed succeeded");
+    assert!(problems(&world).concat().contains("missed its run"));
+    jump_to(&mut world, 2 * DAY + 2 * HOUR + 30 * MINUTE);
+    run_until(&mut world, 2 * DAY + 2 * HOUR + 31 * MINUTE);
+    assert!(!problems(&world).concat().contains("missed"));
+}
