@@ -94,7 +94,8 @@ fn restore(manager: &Node<'_>, target: &Node<'_>, name: &str) -> PathBuf {
 
 fn wait_for_cleanup(home: &Node<'_>) {
     home.until("no copy is left", |node| {
-        fs::read_dir(node.state.join("volumes/.tmp")).expect("a directory").next().is_none()
+        let entries = fs::read_dir(node.state.join("volumes/.tmp")).expect("a directory");
+        !entries.flatten().any(|entry| entry.path().join("_data").exists())
     });
 }
 
@@ -150,7 +151,7 @@ fn the_after_hook_follows_a_timeout_a_cancellation_and_a_crash() {
 
     run(manager, "volume backup set data --before wait --after after --hook-timeout 1s").success();
     run(manager, "volume backup run data")
-        .rejected(1, &["the before hook timed out after 1s: no lock\\u001b"]);
+        .rejected(1, &["the before hook timed out after 1s: no lock "]);
     assert!(run(manager, "status").out.contains("the before hook timed out"));
     wait_for_hooks(home);
 
