@@ -241,9 +241,14 @@ impl World {
             self.fail(invariants::PLAN_IS_FIXPOINT, detail);
         }
         let proposal = self.inject_bug(&state, proposal);
-        if let Some(leadership) = self.machines[m].leadership.as_mut() {
-            leadership.reconciling = true;
+        let Some(leadership) = self.machines[m].leadership.as_mut() else { return };
+        // An injected bug has dropped the whole plan. Empty entries would make the leader spin.
+        if proposal.changes.is_empty() {
+            const RETRY_MS: u64 = 250;
+            (leadership.pass, leadership.due) = (pass + 1, now + RETRY_MS);
+            return self.schedule(RETRY_MS, Event::Reconcile { m, term, pass: pass + 1 });
         }
+        leadership.reconciling = true;
         self.propose(m, proposal, Ticket::Reconcile);
     }
 
