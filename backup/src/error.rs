@@ -18,7 +18,7 @@ pub enum Error {
     #[error("wrong password: set RESTIC_PASSWORD to the password that the repository was created with")]
     WrongPassword,
     /// Stored data is missing or invalid.
-    #[error("the repository is damaged: {0}; examine it with `restic check`, or use another destination")]
+    #[error("{prefix}: {0}; examine it with `restic check`, or use another destination", prefix = Self::DAMAGED)]
     Damaged(String),
     /// The repository has another format version than 2.
     #[error("the repository has format version {0}, but only version 2 is supported; see `restic migrate`")]
@@ -46,6 +46,9 @@ pub enum Error {
 }
 
 impl Error {
+    /// Identifies [`Self::Damaged`] in a message from another process.
+    pub const DAMAGED: &str = "the repository is damaged";
+
     /// Whether the destination is out of space or over its quota.
     pub fn is_full(&self) -> bool {
         matches!(self.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)

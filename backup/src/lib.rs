@@ -25,6 +25,7 @@ mod pack;
 mod parallel;
 mod prune;
 mod reader;
+mod repair;
 mod repository;
 mod s3;
 mod snapshot;

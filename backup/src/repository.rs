@@ -8,7 +8,7 @@ use crate::snapshot::{NewSnapshot, Snapshot};
 use crate::storage::{FileKind, Storage};
 use crate::store::Store;
 use crate::writer::SnapshotWriter;
-use crate::{init, parallel};
+use crate::{init, parallel, repair};
 use rswarm_control::backups::SnapshotInfo;
 use std::io;
 use std::sync::Arc;
@@ -44,6 +44,16 @@ impl Repository {
         let mut snapshots: Vec<_> = snapshots.into_iter().flatten().collect();
         snapshots.sort_by_key(|snapshot| snapshot.time);
         Ok(snapshots)
+    }
+
+    /// Whether there is a snapshot, readable or not.
+    pub fn has_snapshots(&self) -> Result<bool> {
+        Ok(!self.store.list(FileKind::Snapshot)?.is_empty())
+    }
+
+    /// Reads all packs, and replaces the corrupt ones with their intact blobs. Returns how many were corrupt.
+    pub fn repair(&self) -> Result<u64> {
+        repair::repair(&self.store)
     }
 
     /// Checks that files can be written and removed.

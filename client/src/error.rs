@@ -50,6 +50,12 @@ impl From<&Status> for Error {
                 .with_help("a node, the leader or the network may have failed; see `rswarm status`"),
             Code::Unimplemented if message.is_empty() => failed("the daemon does not support this request")
                 .with_help("it runs a different version; see `rswarm version`"),
+            Code::Unimplemented
+                if ["no such call:", "unknown RPC method:"].iter().any(|it| message.starts_with(it)) =>
+            {
+                failed("the daemon is too old for this command")
+                    .with_help("upgrade rswarm on this node and on the managers; see `rswarm version`")
+            }
             code if message.is_empty() => failed(code.description()),
             _ => {
                 // The daemon may send its advice on a second line.
@@ -60,6 +66,20 @@ impl From<&Status> for Error {
                     _ => error,
                 }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_method_asks_for_an_upgrade() {
+        for message in ["no such call: /a/B", "unknown RPC method: /a/B"] {
+            let error = Error::from(Status::unimplemented(message));
+            assert_eq!(error.code, Code::Unimplemented);
+            assert!(error.help.is_some_and(|help| help.starts_with("upgrade")));
         }
     }
 }

@@ -119,3 +119,20 @@ fn corruption_fails_a_restore_and_corrupt_metadata_prevents_pruning() {
         );
     }
 }
+
+#[test]
+fn a_backup_after_a_repair_uploads_only_the_corrupt_blobs() {
+    let (storage, repository) = open(Files::new());
+    let tree = numbered(0..3);
+    let id = backup(&repository, &tree).unwrap().id;
+    for (path, bytes) in storage.files("data") {
+        let (damaged, repository) = open(storage.files(""));
+        let mut corrupt = bytes.to_vec();
+        corrupt[20] ^= 1;
+        damaged.write(&path, corrupt.into()).unwrap();
+        assert_eq!((repository.repair().unwrap(), repository.repair().unwrap()), (1, 0));
+        assert!(backup(&repository, &tree).unwrap().added_bytes < 50_000);
+        repository.prune(&[]).unwrap();
+        assert_restores(&repository, &id, &tree);
+    }
+}

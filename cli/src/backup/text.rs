@@ -24,20 +24,25 @@ pub fn command(verb: &str, volume: &str) -> String {
     }
 }
 
-/// `running`, `suspended`, `new` before the first run, or the last result: `ok` or `failed`.
+/// `running`, `suspended`, `lost` if the snapshots in a destination are gone, `new` before the first run, or the
+/// last result: `ok` or `failed`.
 pub fn state(policy: &BackupPolicy) -> &'static str {
     match &policy.last {
         _ if policy.run.is_some() => "running",
         _ if !policy.suspended.is_empty() => "suspended",
+        _ if policy.repositories.iter().any(|it| it.is_lost) => "lost",
         None => "new",
         Some(last) if last.error.is_empty() => "ok",
         Some(_) => "failed",
     }
 }
 
-/// The age of the data in the last backup that was stored, or `never`.
+/// The age of the data in the last backup that was stored. A restored cluster has no record of the latest ones.
 pub fn last_backup(policy: &BackupPolicy, now_ms: u64) -> String {
-    policy.last_stored.as_ref().map_or_else(|| "never".into(), |last| format_age(last.started_at, now_ms))
+    policy
+        .last_stored
+        .as_ref()
+        .map_or_else(|| "none recorded".into(), |last| format_age(last.started_at, now_ms))
 }
 
 /// The next scheduled time; may be empty.
@@ -47,12 +52,12 @@ pub fn next_backup(policy: &BackupPolicy) -> String {
 
 /// The result and age of the last verification; may be empty.
 pub fn verification(policy: &BackupPolicy, now_ms: u64) -> String {
-    let Some(last) = &policy.verified else { return String::new() };
+    let Some(last) = policy.verification() else { return String::new() };
     format!("{} {}", if last.error.is_empty() { "passed" } else { "failed" }, format_age(last.at, now_ms))
 }
 
 pub fn format_stored(stored: &StoredSnapshot) -> String {
-    let StoredSnapshot { destination, id, total_bytes, sent_bytes } = stored;
+    let StoredSnapshot { destination, id, total_bytes, sent_bytes, .. } = stored;
     format!("{} in {destination}: {}, {} sent", short_id(id), size(*total_bytes), size(*sent_bytes))
 }
 
@@ -93,7 +98,10 @@ pub fn describe(policy: &BackupPolicy, now_ms: u64) -> String {
     }
     line("Next backup", &next_backup(policy));
     line("Verification", &verification(policy, now_ms));
-    line("Verify error", policy.verified.as_ref().map_or("", |last| &last.error));
+    line("Verify error", policy.verification().map_or("", |last| &last.error));
+    for it in policy.repositories.iter().filter(|it| !it.damage.is_empty()) {
+        line("Damage", &format!("{}, {}: {}", it.destination, format_age(it.damaged_at, now_ms), it.damage));
+    }
     table::align_columns(&text)
 }
 

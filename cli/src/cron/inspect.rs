@@ -56,7 +56,7 @@ fn format_pretty(cron: &CronJob, networks: &BTreeMap<String, String>) -> Result<
     if !job.mode.deadline().is_zero() {
         writeln!(text, " Deadline:\t{}", format_duration(job.mode.deadline()))?;
     }
-    write_task(&mut text, &job.task, networks)?;
+    write_task(&mut text, &cron.placeholder_service(), networks)?;
     writeln!(text, "Runs:\t\t{succeeded} succeeded, {failed} failed, {missed} missed, {skipped} skipped")?;
     if cron.history.is_empty() {
         return Ok(text);

@@ -6,7 +6,7 @@ use anyhow::Result;
 use rswarm_client::decode_all;
 use rswarm_control::ids::NetworkId;
 use rswarm_control::model::{AffinityRule, HOST_NETWORK, Mode, Mount, Placement, Propagation, Resources};
-use rswarm_control::model::{Service, TaskSpec, UpdateConfig};
+use rswarm_control::model::{OnNodeLoss, Service, TaskSpec, UpdateConfig};
 use rswarm_formats::named::Named as _;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -54,7 +54,7 @@ fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<
     let named = |network| network_name(network, names);
     let mut text = String::new();
     let out = &mut text;
-    let (spec, task) = (&service.spec, &service.spec.task);
+    let spec = &service.spec;
     writeln!(out, "\nID:\t\t{}", service.id)?;
     writeln!(out, "Name:\t\t{}", spec.name)?;
     write_key_values(out, "Labels", &spec.labels)?;
@@ -84,13 +84,13 @@ fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<
     }
     update_config(out, "Update", &spec.update)?;
     update_config(out, "Rollback", &spec.rollback)?;
-    write_task(out, task, names)?;
+    write_task(out, service, names)?;
     for (network, aliases) in &service.spec.endpoint.aliases {
         for alias in aliases {
             writeln!(out, "Alias:\t\t{alias} on {}", named(network))?;
         }
     }
-    for (network, address) in &task.addresses {
+    for (network, address) in &spec.task.addresses {
         writeln!(out, "Address:\t{address} on {}", named(network))?;
     }
     for (network, vip) in &service.endpoint.vips {
@@ -111,10 +111,15 @@ fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<
 }
 
 /// Writes the template of a service's tasks. `names` maps network IDs to names.
-pub fn write_task(out: &mut String, task: &TaskSpec, names: &BTreeMap<String, String>) -> std::fmt::Result {
+pub fn write_task(out: &mut String, service: &Service, names: &BTreeMap<String, String>) -> std::fmt::Result {
+    let task = &service.spec.task;
     write_placement(out, task)?;
     write_restart_policy(out, task)?;
-    writeln!(out, "On Node Loss:\t{}", task.node_loss_policy().name())?;
+    let on_node_loss = match task.node_loss_policy() {
+        OnNodeLoss::Replace if service.stays_with_host_path() => "wait, unless its host paths are shared",
+        policy => policy.name(),
+    };
+    writeln!(out, "On Node Loss:\t{on_node_loss}")?;
     for container in &task.containers {
         writeln!(out, "ContainerSpec:\n Image:\t\t{}", container.pinned_image())?;
         list(out, "Command", &container.command)?;

@@ -89,7 +89,7 @@ mod tests {
         backups.policies[4].suspended = "restored".into();
         expect_test::expect![[r"
             Backups   cluster: never (no policy)
-                      volume v0: never
+                      volume v0: none recorded
                       volume v1: 9 hours ago (the last attempt failed)
                       volume v2: 8 hours ago (suspended)
                       volume v3: 7 hours ago

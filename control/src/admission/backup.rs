@@ -1,7 +1,7 @@
 //! Requests about backup policies and their runs. The empty volume name stands for the cluster.
 
 use super::{AdmissionResult, Rejection, RequestResult};
-use crate::backups::{self, Credentials, Destination, ParseError, runs, source};
+use crate::backups::{self, Credentials, Destination, ParseError, repositories, runs, source};
 use crate::model::{
     BackupPolicy, BackupResult, BackupSpec, BackupVerification, Consistency, Declaration, Retention,
     Schedule, is_volume_name,
@@ -46,6 +46,10 @@ pub enum BackupAction {
     Finish(BackupResult),
     /// Record the result of a verification. Ignored if there is no policy.
     RecordVerification(BackupVerification),
+    /// Record that a download from this destination found missing or corrupt data. Ignored if there is no policy.
+    RecordDamage(String),
+    /// Record that this destination has no snapshots any more. Ignored if there is no policy.
+    RecordLoss(String),
 }
 
 pub(super) fn change(state: &State, volume: &str, action: &BackupAction, now: WallTime) -> AdmissionResult {
@@ -53,7 +57,10 @@ pub(super) fn change(state: &State, volume: &str, action: &BackupAction, now: Wa
     support::has_level(state, level::VOLUME_OBJECTS)?;
     let mut policy = match (action, find(state, volume)) {
         (Set(spec), _) => with_spec(state, volume, spec, None, now)?,
-        (StopWriters { .. } | Finish(_) | RecordVerification(_), Err(_)) => {
+        (
+            StopWriters { .. } | Finish(_) | RecordVerification(_) | RecordDamage(_) | RecordLoss(_),
+            Err(_),
+        ) => {
             return Ok((Vec::new(), RequestResult::Done));
         }
         (_, found) => found?,
@@ -86,6 +93,9 @@ pub(super) fn change(state: &State, volume: &str, action: &BackupAction, now: Wa
             // A time that passed during the run would start another one at once.
             policy.next = runs::next_time(&policy, now);
         }
+        // The node repeats its request until the cron job's run has ended.
+        StopWriters { stop: true, .. }
+            if runs::awaited_cron_job(state, &VolumeIndex::new(state), &policy, now).is_some() => {}
         StopWriters { run, stop } => {
             if let Some(run) = policy.run.as_mut().filter(|it| it.id == *run) {
                 run.stops_writers = *stop;
@@ -93,9 +103,11 @@ pub(super) fn change(state: &State, volume: &str, action: &BackupAction, now: Wa
         }
         Finish(result) if running == Some(result.run) => runs::finish(&mut policy, result.clone(), now),
         RecordVerification(result) => {
-            policy.verified =
-                Some(BackupVerification { error: runs::sanitize_error(&result.error), ..result.clone() });
+            let error = runs::sanitize_error(&result.error);
+            repositories::record_verification(&mut policy, BackupVerification { error, ..result.clone() });
         }
+        RecordDamage(destination) => repositories::record_damage(&mut policy, destination, now),
+        RecordLoss(destination) => repositories::record_loss(&mut policy, destination),
         Set(_) | Suspend | Finish(_) => {}
     }
     runs::update_schedule(&mut policy, now);
@@ -143,7 +155,7 @@ fn with_spec(
     declaration: Option<&Declaration>,
     now: WallTime,
 ) -> Result<BackupPolicy, Rejection> {
-    let existing = find(state, volume).unwrap_or_default();
+    let mut existing = find(state, volume).unwrap_or_default();
     if let (Some(new), Some(old)) = (declaration, &existing.declaration)
         && new.owner != old.owner
     {
@@ -163,6 +175,7 @@ fn with_spec(
         check_volume(state, volume, spec, declaration.is_some())?;
     }
     check_destinations(state, volume, spec, &existing.spec)?;
+    existing.repositories.retain(|it| spec.destinations.contains(&it.destination));
     Ok(BackupPolicy {
         volume: volume.to_owned(),
         next: existing.next.filter(|_| existing.spec.schedule == spec.schedule),

@@ -140,13 +140,6 @@ pub(super) fn remove(state: &State, name: &str) -> AdmissionResult {
     Ok((vec![Change::RemoveCronJob { name }], RequestResult::Done))
 }
 
-/// Ends the runs that were active when a backup was made, which would otherwise execute again after its restore.
-pub(super) fn abandon_runs(state: &State, now: WallTime) -> Vec<Change> {
-    let why = "the cluster was restored from a backup that was made during this run";
-    let active = state.cron_jobs().flat_map(|job| job.active_runs().map(move |run| (job, run)));
-    active.flat_map(|(job, run)| job.end_run(state, run, (CronRunState::Failed, why.into()), now)).collect()
-}
-
 /// Applies the overlap policy, and queues a run for the control loop to start.
 ///
 /// # Errors

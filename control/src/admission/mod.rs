@@ -10,6 +10,7 @@ mod backup;
 mod cluster;
 mod content;
 mod cron;
+pub(crate) mod cron_recovery;
 mod data_guard;
 mod defaults;
 mod dependencies;

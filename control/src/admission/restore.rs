@@ -83,7 +83,7 @@ pub fn restore(
     let changes = std::iter::once(new_epoch).chain(mark_former_nodes_suspect(&state));
     let changes = changes.chain(crate::backups::runs::suspend_after_restore(&state)).collect();
     apply(&mut state, &Proposal { changes, proposed_at: at })?;
-    let changes = super::cron::abandon_runs(&state, crate::time::WallTime(now.0));
+    let changes = super::cron_recovery::after_restore(&state, crate::time::WallTime(now.0));
     if !changes.is_empty() {
         apply(&mut state, &Proposal { changes, proposed_at: at })?;
     }

@@ -2,10 +2,11 @@
 
 use super::ParseError;
 use crate::lookup::find_node;
-use crate::model::{BackupSpec, Node, Role};
+use crate::model::{BackupSpec, Consistency, Node, Role};
 use crate::rejection::Rejection;
 use crate::spelling::sanitize_for_display;
 use crate::state::State;
+use crate::volume_use::VolumeIndex;
 use crate::{level, volumes};
 use std::fmt;
 use std::str::FromStr;
@@ -80,7 +81,13 @@ pub fn destination_node(state: &State, name: &str) -> Result<Arc<Node>, Rejectio
     let live: Vec<_> = state.nodes().filter(|node| node.hostname == name && !node.status.is_lost()).collect();
     let node = match live[..] {
         [only] => only.clone(),
-        _ => find_node(state, name)?,
+        // A node with a similar name does not have this node's backups.
+        _ => find_node(state, name).map_err(|error| match error {
+            Rejection::NotFound(_) => {
+                Rejection::NotFound(format!("no such node: {}", sanitize_for_display(name)))
+            }
+            other => other,
+        })?,
     };
     check_version(&node).map_err(Rejection::FailedPrecondition)?;
     Ok(node)
@@ -99,6 +106,16 @@ pub fn warnings(state: &State, volume: &str, spec: &BackupSpec) -> Vec<String> {
                 "backups of volume {volume} to {text} have no password, like the volume itself"
             ));
         }
+    }
+    let index = VolumeIndex::new(state);
+    let mut writers = index.users(volume).filter(|(_, used)| used.is_writable);
+    if spec.consistency == Consistency::Freeze
+        && let Some(job) = writers.find_map(|(unit, _)| unit.service.run_of.as_ref())
+    {
+        found.push(format!(
+            "cron job {job} writes to volume {volume}, so a manual backup, or one during a long run, may contain \
+             the files of an unfinished run; consistency `stop` always waits for runs"
+        ));
     }
     found
 }

@@ -5,7 +5,7 @@ use crate::model::{VolumeKind, VolumeScope};
 use crate::schedule::format_utc;
 use crate::state::State;
 use crate::volume_use::list;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of snapshots that an error lists.
 const LISTED_MAX: usize = 50;
@@ -75,7 +75,9 @@ pub fn missing_volumes(backup: &State) -> Vec<String> {
         };
         format!("{subject}, which was on {}: {backups}", list(nodes))
     };
-    holders.into_iter().map(describe).collect()
+    // Each stack or service that mounts a host path has its own record of it.
+    let mut seen = BTreeSet::new();
+    holders.into_iter().map(describe).filter(|line| seen.insert(line.clone())).collect()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 mod credentials;
 mod destination;
 pub mod missing;
+pub(crate) mod repositories;
 pub mod restore;
 mod retention;
 pub(crate) mod runs;
@@ -12,6 +13,7 @@ pub mod verify;
 
 pub use credentials::{Credentials, credentials_file};
 pub use destination::{Destination, S3Location, check_leaves_node, destination_node, warnings};
+pub use repositories::removal_warning;
 pub use retention::{SnapshotInfo, expired};
 pub use runs::overdue_since;
 pub(crate) use runs::reconcile;

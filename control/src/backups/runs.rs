@@ -1,8 +1,9 @@
 //! Starts the runs that are due, and fails those that cannot finish. A run that has to wait leaves its scheduled time
 //! in the past, so any number of missed times lead to one run.
 
+use super::repositories::{record_removed_nodes, record_snapshot};
 use super::source::{StartError, current_copy, readable_copy};
-use crate::model::{BackupPolicy, BackupResult, BackupRun};
+use crate::model::{BackupPolicy, BackupResult, BackupRun, Consistency, Task};
 use crate::plan::PlanBuilder;
 use crate::schedule;
 use crate::state::{Change, State};
@@ -13,6 +14,8 @@ use std::time::Duration;
 
 /// A scheduled run waits while its node has this many runs.
 const RUNS_PER_NODE_MAX: usize = 2;
+/// The longest that a scheduled run waits for cron jobs, unless it would stop them.
+const CRON_WAIT_MAX: Duration = Duration::from_secs(3600);
 /// A clock that is set back by less than this repeats no scheduled time.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(600);
 /// Maximum length of a stored error, in characters.
@@ -36,8 +39,14 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder) {
     for before in policies {
         let (state, mut policy) = (builder.state(), BackupPolicy::clone(&before));
         update_schedule(&mut policy, now);
+        record_removed_nodes(state, &mut policy);
         if policy.run.is_none() && policy.next.is_some_and(|next| next <= now) {
-            start_scheduled_run(state, index.get_or_init(|| VolumeIndex::new(state)), &mut policy, now);
+            let index = index.get_or_init(|| VolumeIndex::new(state));
+            let job = active_cron_job(state, index, &policy, now);
+            match job.and_then(|_| cron_wait_end(&policy)).filter(|end| *end > now) {
+                Some(end) => builder.wake_at_wall(end),
+                None => start_scheduled_run(state, index, &mut policy, now),
+            }
         }
         if let Some(next) = policy.next.filter(|next| *next > now) {
             builder.wake_at_wall(next);
@@ -74,6 +83,9 @@ pub(crate) fn new_run(
         return Ok(run);
     }
     let (node, generation) = readable_copy(state, index, name)?;
+    if let Some(job) = awaited_cron_job(state, index, policy, now) {
+        return Err(StartError::Busy(format!("a run of cron job {job} uses volume {name}")));
+    }
     // One run would freeze or stop the container in which the other runs its hooks.
     for (unit, _) in index.users(name) {
         if let Some(other) = unit.volume_uses.iter().find(|used| state.backup_run(&used.name).is_some()) {
@@ -86,10 +98,47 @@ pub(crate) fn new_run(
     Ok(BackupRun { node: Some(node.id), generation, ..run })
 }
 
+/// A cron job whose run the backup would stop, and therefore waits for.
+pub(crate) fn awaited_cron_job(
+    state: &State,
+    index: &VolumeIndex,
+    policy: &BackupPolicy,
+    now: WallTime,
+) -> Option<String> {
+    active_cron_job(state, index, policy, now).filter(|_| policy.spec.consistency == Consistency::Stop)
+}
+
+/// When a due backup no longer waits for cron jobs: at most halfway to its next time, so that it is not overdue.
+fn cron_wait_end(policy: &BackupPolicy) -> Option<WallTime> {
+    let due = policy.next?;
+    Some(due.after((next_time(policy, due)?.since(due) / 2).min(CRON_WAIT_MAX)))
+}
+
+/// A cron job with a run that writes to the volume, or that the backup would stop. A run that is due counts, and one
+/// that cannot be placed does not.
+fn active_cron_job(
+    state: &State,
+    index: &VolumeIndex,
+    policy: &BackupPolicy,
+    now: WallTime,
+) -> Option<String> {
+    let stops = policy.spec.consistency == Consistency::Stop;
+    let is_working =
+        |task: &Task| task.is_live() && !state.is_lost(task) && (task.node.is_some() || task.note.is_empty());
+    index.users(&policy.volume).filter(|(_, used)| stops || used.is_writable).find_map(|(unit, _)| {
+        let job = state.cron_job(unit.service.run_of.as_ref()?)?;
+        let mut tasks = job.active_runs().filter_map(|run| run.service).flat_map(|id| state.tasks_of(id));
+        (tasks.any(|task| is_working(task)) || job.due(now).is_some()).then(|| job.name.clone())
+    })
+}
+
 /// Ends the run in progress, which also releases the tasks that it has stopped.
 pub(crate) fn finish(policy: &mut BackupPolicy, result: BackupResult, now: WallTime) {
     let Some(BackupRun { id: run, started_at, .. }) = policy.run.take() else { return };
-    let error = match sanitize_error(&result.error) {
+    let mut errors: Vec<_> =
+        result.stored.iter().filter_map(|it| record_snapshot(policy, it, started_at)).collect();
+    errors.extend(Some(result.error.clone()).filter(|error| !error.is_empty()));
+    let error = match sanitize_error(&errors.join("; ")) {
         error if error.is_empty() && result.stored.is_empty() => "no snapshot was stored".to_owned(),
         error => error,
     };

@@ -7,8 +7,8 @@ mod isolation;
 
 use super::restore::{capable_nodes, check_name, find_target};
 use crate::model::{
-    Consistency, Constraint, ConstraintKey, ConstraintOp, CopyLocation, HealthTest, NetworkSpec, Node,
-    Service, ServiceSpec, Slot, StaleCopy, Volume, VolumeKind, VolumeScope,
+    Consistency, Constraint, ConstraintKey, ConstraintOp, CopyLocation, HealthSpec, HealthTest, NetworkSpec,
+    Node, Service, ServiceSpec, Slot, StaleCopy, Volume, VolumeKind, VolumeScope,
 };
 use crate::plan::PlanBuilder;
 use crate::rejection::Rejection;
@@ -34,6 +34,8 @@ pub struct Verification {
     pub restores: BTreeMap<String, String>,
     /// The service, without its network.
     pub spec: ServiceSpec,
+    /// Whether the user's command replaces that of the container, instead of running beside it.
+    pub replaces_command: bool,
     /// How the container differs from the real one in ways that may affect the result.
     pub warnings: Vec<String>,
 }
@@ -48,33 +50,52 @@ impl Verification {
         volume: &str,
         id: u64,
         node: &str,
-        has_command: bool,
+        command: &[String],
     ) -> Result<Self, Rejection> {
         check_name(volume)?;
+        let has_command = !command.is_empty();
         let policy = state.backup_policy(volume).map(|policy| policy.spec.clone()).unwrap_or_default();
         let service = super::hook_service(state, volume, &policy).map_err(Rejection::FailedPrecondition)?;
         let index = VolumeIndex::new(state);
         let writer =
             service.and_then(|service| index.users(volume).find(|(unit, _)| unit.service.id == service.id));
-        let Some((writer, _)) = writer else {
+        // The template of a cron job is preferred to its runs.
+        let cron_writers =
+            index.users(volume).filter(|(unit, used)| used.is_writable && unit.service.run_of.is_some());
+        let cron_writer = cron_writers.min_by_key(|(unit, _)| state.service(unit.service.id).is_some());
+        let Some((writer, _)) = writer.or(cron_writer) else {
             return Err(Rejection::FailedPrecondition(format!(
-                "no service writes to volume {volume}\nhelp: `rswarm volume restore {volume} latest --as NEW` lets \
-                 you examine the files"
+                "no service or cron job writes to volume {volume}\nhelp: `rswarm volume restore {volume} latest --as NEW` \
+                 lets you examine the files"
             )));
         };
+        let replaces_command = writer.service.run_of.is_some();
+        if replaces_command && !has_command {
+            return Err(Rejection::FailedPrecondition(format!(
+                "only a cron job writes to volume {volume}\nhelp: give a command that reads the data: `rswarm volume \
+                 backup verify {volume} -- COMMAND`"
+            )));
+        }
         if !has_command
             && writer.service.spec.task.containers.iter().all(|it| it.health.test == HealthTest::None)
         {
             return Err(no_check_error(volume));
         }
         let name = format!("{VERIFICATION_PREFIX}{id:016x}");
-        let spec = isolation::isolated_spec(&writer.service, &name)?;
+        let mut spec = isolation::isolated_spec(&writer.service, &name)?;
+        if replaces_command {
+            for container in &mut Arc::make_mut(&mut spec.task).containers {
+                (container.command, container.args) = (command.to_vec(), Vec::new());
+                container.health = HealthSpec { test: HealthTest::None, ..HealthSpec::default() };
+            }
+        }
         let node = choose_node(state, volume, &writer.service, &spec, node)?;
-        let mut this = Self { name, node, restores: BTreeMap::new(), spec, warnings: Vec::new() };
+        let mut this =
+            Self { name, node, restores: BTreeMap::new(), spec, replaces_command, warnings: Vec::new() };
         let values = vec![this.node.id.to_string()];
         Arc::make_mut(&mut this.spec.task).placement.constraints =
             vec![Constraint { key: ConstraintKey::NodeId, op: ConstraintOp::Equal, values }];
-        this.replace_mounts(state, &index, writer, volume);
+        this.replace_mounts(state, writer, volume);
         if policy.consistency == Consistency::Hook && !has_command {
             this.warnings
                 .push("a health check does not read a dump; add a command that loads it after `--`".into());
@@ -164,7 +185,7 @@ fn discard_if_orphaned(state: &State, name: &str) -> Option<Change> {
     }
 }
 
-/// Prefers the volume's node, which has the image and the host paths. A named node overrides the constraints.
+/// Prefers the volume's node, which has the image. A named node overrides the constraints.
 fn choose_node(
     state: &State,
     volume: &str,

@@ -7,13 +7,13 @@ mod outcome;
 mod runs;
 mod times;
 
+pub use crate::admission::cron_recovery::{after_quorum_loss, missed_since_backup};
 pub(crate) use runs::is_busy;
 
 use crate::ids::ServiceId;
 use crate::model::CronJob;
 use crate::plan::PlanBuilder;
 use crate::schedule;
-use crate::state::State;
 use crate::time::WallTime;
 use std::sync::Arc;
 
@@ -29,19 +29,6 @@ pub fn next_start(job: &CronJob) -> Option<WallTime> {
 pub fn upcoming_starts(job: &CronJob) -> impl Iterator<Item = WallTime> {
     let following = |at: &WallTime| schedule::next_after(&job.spec.schedule, job.created_at, *at);
     std::iter::successors(job.next, following).map(|at| at.after(job.offset()))
-}
-
-/// One sentence for each cron job of a restored state that has missed scheduled times.
-pub fn missed_since_backup(state: &State, now: WallTime) -> Vec<String> {
-    let describe = |job: &Arc<CronJob>| {
-        let (due, first) = (times::due(job, now)?, job.next?);
-        let rest = match times::may_start(job, due.latest, now) {
-            true => "; the latest is within its catch-up window and runs now",
-            false => "",
-        };
-        Some(format!("cron job {} {}{rest}", job.name, times::describe_missed(job, due.earlier + 1, first)))
-    };
-    state.cron_jobs().filter_map(describe).collect()
 }
 
 /// Formats a time in the cron job's zone, for messages.

@@ -1,10 +1,12 @@
 //! Decides whether a run has succeeded or failed.
 
 use crate::convergence::{blocked_reason, total_task_count};
-use crate::model::{Availability, Service, Task};
+use crate::model::{Availability, Service, Slot, Task};
 use crate::orchestrator::{format_seconds, is_done, open_slots, was_interrupted, will_not_restart};
+use crate::scheduler::satisfies_constraints;
 use crate::state::State;
 use crate::time::Timestamp;
+use crate::volume_use::list;
 use std::sync::Arc;
 
 /// The result of a run, with the reason for a failure; `None` while the run can still make progress.
@@ -47,6 +49,19 @@ pub(super) fn outcome(state: &State, service: &Service, now: Timestamp) -> Optio
         let deadline = format_seconds(service.spec.mode.deadline());
         Err(format!("stopped at its deadline after {deadline}{}", waiting.unwrap_or_default()))
     })
+}
+
+/// Names the lost nodes that a global run has left out, if there are any.
+pub(super) fn describe_omitted_nodes(state: &State, service: &Service) -> Option<String> {
+    let slots = service.spec.mode.is_global().then(|| open_slots(state, service.id))?;
+    let omitted = state.nodes().filter(|node| {
+        node.status.is_lost()
+            && node.availability == Availability::Active
+            && satisfies_constraints(&service.spec.task.placement, node)
+            && !slots.contains_key(&Slot::Node(node.id))
+    });
+    let names = list(omitted.map(|node| &node.hostname));
+    (!names.is_empty()).then(|| format!("left out nodes that were down: {names}"))
 }
 
 /// Whether a slot has exhausted its restart policy. Earlier attempts on lost nodes do not matter.

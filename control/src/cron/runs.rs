@@ -1,7 +1,6 @@
 //! The life of a run: it is queued, gets a service, ends, and is eventually removed.
 
-use super::outcome::outcome;
-use super::times::START_GRACE;
+use super::outcome::{describe_omitted_nodes, outcome};
 use crate::admission::check_run;
 use crate::model::{CronJob, CronRun, CronRunState, Overlap, Transition};
 use crate::plan::PlanBuilder;
@@ -42,7 +41,10 @@ pub(super) fn record_results(builder: &mut PlanBuilder, job: &CronJob, now: Wall
             (CronRunState::Queued, _) => continue,
             (_, None) => (CronRunState::Failed, "its service was removed".into()),
             (_, Some(service)) => match outcome(builder.state(), &service, builder.now) {
-                Some(Ok(())) => (CronRunState::Succeeded, run.message.clone()),
+                Some(Ok(())) => {
+                    let omitted = describe_omitted_nodes(builder.state(), &service);
+                    (CronRunState::Succeeded, omitted.unwrap_or_else(|| run.message.clone()))
+                }
                 Some(Err(why)) => {
                     let printable = why.chars().map(|c| if c.is_control() { ' ' } else { c });
                     (CronRunState::Failed, printable.take(2 * Transition::REASON_LEN_MAX).collect())
@@ -71,7 +73,7 @@ pub(super) fn start_queued(builder: &mut PlanBuilder, job: &CronJob, now: WallTi
             continue;
         }
         let message = match now.since(run.scheduled_at.after(job.offset())).as_secs() {
-            late if run.manual || late <= START_GRACE.as_secs() => String::new(),
+            late if run.manual || late <= CronJob::START_GRACE.as_secs() => String::new(),
             late @ ..120 => format!("started {late} seconds late"),
             late => format!("started {} minutes late", late / 60),
         };

@@ -4,13 +4,11 @@ use super::format_time;
 use crate::admission::queue_run;
 use crate::model::{CronJob, CronRun, CronRunState, Schedule};
 use crate::plan::PlanBuilder;
-use crate::schedule::{self, Due};
+use crate::schedule;
 use crate::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A run that starts within this time is not late, even without a catch-up window. It covers a leader election.
-pub(super) const START_GRACE: Duration = Duration::from_secs(10);
 /// How much earlier new zone data may move the next time without that time being lost.
 const ZONE_SHIFT_MAX: Duration = Duration::from_secs(2 * 3600);
 
@@ -59,13 +57,13 @@ pub(super) fn correct_next(builder: &mut PlanBuilder, job: &CronJob, now: WallTi
 /// Handles the times that are due, and requests a pass for the next one.
 pub(super) fn fire(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
     let Some(first) = job.next else { return };
-    let Some(due) = due(job, now) else { return builder.wake_at_wall(first.after(job.offset())) };
+    let Some(due) = job.due(now) else { return builder.wake_at_wall(first.after(job.offset())) };
     due.next.into_iter().for_each(|next| builder.wake_at_wall(next.after(job.offset())));
     // After the clock was corrected, a time can come again.
     if job.history.iter().any(|run| !run.manual && !run.name.is_empty() && run.scheduled_at == due.latest) {
         return builder.propose(job.advance(job.created_at, due.next, 0));
     }
-    let starts = may_start(job, due.latest, now);
+    let starts = job.may_start(due.latest, now);
     let missed = due.earlier + u64::from(!starts);
     builder.propose(job.advance(job.created_at, due.next, missed));
     let without_run = |at, state, message| {
@@ -86,18 +84,7 @@ pub(super) fn fire(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
     }
 }
 
-/// The scheduled times whose start, including the spread, has come.
-pub(super) fn due(job: &CronJob, now: WallTime) -> Option<Due> {
-    let until = before(now, job.offset());
-    schedule::due(&job.spec.schedule, job.created_at, job.next.filter(|next| *next <= until)?, until)
-}
-
-/// Whether a scheduled time is within the catch-up window.
-pub(super) fn may_start(job: &CronJob, at: WallTime, now: WallTime) -> bool {
-    now.since(at.after(job.offset())) <= job.spec.catch_up.max(START_GRACE)
-}
-
-pub(super) fn describe_missed(job: &CronJob, count: u64, first: WallTime) -> String {
+fn describe_missed(job: &CronJob, count: u64, first: WallTime) -> String {
     match count {
         1 => format!("missed its run at {}", format_time(job, first)),
         _ => format!("missed {count} runs since {}", format_time(job, first)),

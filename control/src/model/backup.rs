@@ -33,10 +33,31 @@ declare! {
         pub last_stored: Option<BackupResult>,
         /// The result of the latest `volume backup verify`.
         pub verified: Option<BackupVerification>,
+        /// What is known about the repositories in its destinations.
+        pub repositories: Vec<BackupRepository>,
     }
 }
 
 impl BackupPolicy {
+    /// What is known about the repository in a destination.
+    pub fn repository(&self, destination: &str) -> Option<&BackupRepository> {
+        self.repositories.iter().find(|it| it.destination == destination)
+    }
+
+    /// The failed verifications that no later one of the same destination has superseded.
+    pub fn failed_verifications(&self) -> impl Iterator<Item = &BackupVerification> {
+        let elsewhere = self
+            .verified
+            .iter()
+            .filter(|it| !it.error.is_empty() && self.repository(&it.destination).is_none());
+        self.repositories.iter().filter_map(|it| it.failure.as_ref()).chain(elsewhere)
+    }
+
+    /// The verification to display: a failed one, or else the latest.
+    pub fn verification(&self) -> Option<&BackupVerification> {
+        self.failed_verifications().next().or(self.verified.as_ref())
+    }
+
     /// What is backed up, for messages: `volume data` or `the cluster`.
     pub fn describe(&self) -> String {
         if self.volume.is_empty() { "the cluster".to_owned() } else { format!("volume {}", self.volume) }
@@ -192,6 +213,10 @@ declare! {
         pub total_bytes: u64,
         /// The bytes that were sent to the destination.
         pub sent_bytes: u64,
+        /// Whether the repository had no other snapshot.
+        pub is_first: bool,
+        /// The number of corrupt packs that were removed beforehand.
+        pub corrupt_packs: u64,
     }
 }
 
@@ -201,9 +226,32 @@ declare! {
     pub struct BackupVerification [level 7] [wire BackupVerification] {
         /// The snapshot's ID.
         pub snapshot: String,
+        /// The destination that it was read from.
+        pub destination: String,
         /// When the verification ended.
         pub at: WallTime [wire at_ms],
         /// Why it failed; empty if it passed.
         pub error: String,
+    }
+}
+
+declare! {
+    /// What is known about the repository in one destination of a policy.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct BackupRepository [level 7] [wire BackupRepository] {
+        /// The destination, as the policy names it.
+        pub destination: String,
+        /// Whether a run has stored a snapshot in it.
+        pub has_snapshots: bool,
+        /// Whether its snapshots or its node have been found missing since then.
+        pub is_lost: bool,
+        /// When a verification or a restore failed, unless a run has checked the packs since.
+        pub suspected_at: Option<WallTime> [wire suspected_at_ms],
+        /// Its latest verification, if that failed.
+        pub failure: Option<BackupVerification>,
+        /// The damage found since a verification last passed; empty if there is none.
+        pub damage: String,
+        /// When the damage was found.
+        pub damaged_at: WallTime [wire damaged_at_ms],
     }
 }

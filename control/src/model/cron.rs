@@ -45,6 +45,8 @@ declare! {
 impl CronJob {
     /// The number of latest results in the history.
     pub const HISTORY_MAX: usize = 30;
+    /// A run that starts within this time is not late, even without a catch-up window. It covers a leader election.
+    pub(crate) const START_GRACE: Duration = Duration::from_secs(10);
     /// A schedule waits for a clock that was set back by up to this much, and otherwise starts over.
     pub(crate) const CLOCK_STEP_MAX: Duration = Duration::from_secs(24 * 3600);
 
@@ -93,7 +95,7 @@ impl CronJob {
     }
 
     /// A service that is not in the state, and stands for the future runs as a user of volumes.
-    pub(crate) fn placeholder_service(&self) -> Service {
+    pub fn placeholder_service(&self) -> Service {
         self.service(ServiceId(self.name_hash()), 0, self.job.clone())
     }
 

@@ -42,8 +42,8 @@ mod volume;
 pub use access::{Allow, ParseAllowError};
 pub use api_socket::{API_LABEL, ApiSocket};
 pub use backup::{
-    BackupPolicy, BackupResult, BackupRun, BackupSpec, BackupVerification, Consistency, Retention,
-    StoredSnapshot,
+    BackupPolicy, BackupRepository, BackupResult, BackupRun, BackupSpec, BackupVerification, Consistency,
+    Retention, StoredSnapshot,
 };
 pub use certificate::{ACME_LABEL, Acme, CertificateOrder, ChallengeResponse, HostCertificate, OrderFailure};
 pub use cluster::{Cluster, JoinTokens, Rotation, SecretString, Settings};
@@ -121,7 +121,8 @@ macro_rules! each_declared {
             ComposeProject CopyLocation MoveStage StaleCopy Volume VolumeCopy VolumeKind VolumeMove VolumeOrigin
             VolumeReport VolumeScope VolumeState PendingReason TaskReason
             Schedule CronJob CronRun CronRunState CronSpec Overlap
-            BackupPolicy BackupResult BackupRun BackupSpec BackupVerification Consistency Retention StoredSnapshot
+            BackupPolicy BackupRepository
+            BackupResult BackupRun BackupSpec BackupVerification Consistency Retention StoredSnapshot
         }
     };
     ($use:ident: $($type:ident)+) => { $($crate::$type!($use);)+ };

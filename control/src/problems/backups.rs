@@ -6,6 +6,10 @@ use crate::model::BackupPolicy;
 use crate::schedule::format_utc;
 use crate::state::State;
 use crate::time::{Timestamp, WallTime};
+use std::time::Duration;
+
+/// How long damage is reported unless a verification passes. Some backups cannot be verified.
+const DAMAGE_REPORT_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(super) fn backup_problems(state: &State, now: Timestamp) -> Vec<Problem> {
     state.backup_policies().flat_map(|policy| policy_problems(policy, WallTime(now.0))).collect()
@@ -54,12 +58,23 @@ fn policy_problems(policy: &BackupPolicy, now: WallTime) -> Vec<Problem> {
             format!("backups of {what} are suspended ({why}); `{resume}` resumes them"),
         );
     }
-    if let Some(verified) = policy.verified.as_ref().filter(|verified| !verified.error.is_empty()) {
+    for it in &policy.repositories {
+        if it.is_lost {
+            let (place, run) = (&it.destination, policy.command("run"));
+            let message =
+                format!("the backups of {what} in {place} are gone; check the destination, then run `{run}`");
+            add(Severity::Warning, None, message);
+        } else if !it.damage.is_empty() && now < it.damaged_at.after(DAMAGE_REPORT_PERIOD) {
+            let message = format!("the backups of {what} in {} were damaged: {}", it.destination, it.damage);
+            add(Severity::Warning, Some(it.damaged_at), message);
+        }
+    }
+    for verified in policy.failed_verifications() {
         let (id, error) = (short_id(&verified.snapshot), &verified.error);
         add(
             Severity::Warning,
             Some(verified.at),
-            format!("backup {id} of {what} failed verification: {error}"),
+            format!("backup {id} of {what} in {} failed verification: {error}", verified.destination),
         );
     }
     found

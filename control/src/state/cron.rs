@@ -3,7 +3,7 @@
 use super::{Change, State};
 use crate::ids::ServiceId;
 use crate::model::{CronJob, CronRun, CronRunState, EnvVar, Service, ServiceSpec};
-use crate::schedule::format_utc;
+use crate::schedule::{self, Due, format_utc};
 use crate::time::WallTime;
 use std::sync::Arc;
 
@@ -31,6 +31,17 @@ impl State {
 }
 
 impl CronJob {
+    /// The scheduled times whose start, including the spread, has come.
+    pub(crate) fn due(&self, now: WallTime) -> Option<Due> {
+        let until = WallTime(now.0.saturating_sub(self.offset().as_secs().saturating_mul(1000)));
+        schedule::due(&self.spec.schedule, self.created_at, self.next.filter(|next| *next <= until)?, until)
+    }
+
+    /// Whether a scheduled time is within the catch-up window.
+    pub(crate) fn may_start(&self, at: WallTime, now: WallTime) -> bool {
+        now.since(at.after(self.offset())) <= self.spec.catch_up.max(Self::START_GRACE)
+    }
+
     /// The spec of a run's service. Every manager derives it, so that log entries need not repeat the template.
     pub(crate) fn run_spec(&self, run: &CronRun) -> ServiceSpec {
         let mut spec = ServiceSpec { name: run.name.clone(), ..self.job.clone() };

@@ -145,6 +145,20 @@ impl State {
     }
 }
 
+impl Service {
+    /// Whether its tasks stay with a host path that they write to, unless the nodes share that path.
+    pub fn stays_with_host_path(&self) -> bool {
+        let slot = Slot::Replica(1);
+        let placeholders = Placeholders::for_slot(self, slot);
+        self.spec.task.mounts().any(|mount| {
+            mount
+                .writable_data_path()
+                .and_then(|it| host_path_use(self, mount, it, slot, &placeholders))
+                .is_some()
+        })
+    }
+}
+
 impl Node {
     /// Whether the node has the same files at this path as other nodes.
     pub(crate) fn has_shared_path(&self, path: &str) -> bool {

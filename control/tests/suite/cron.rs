@@ -262,3 +262,13 @@ fn runs_of_the_longest_name_get_letters_instead_of_seconds() {
         create(&mut world, on(MINUTELY), named(name + "x")).is_err_and(|error| error.contains("too long"))
     );
 }
+
+#[test]
+fn a_global_run_names_the_nodes_that_it_left_out() {
+    let mode = Mode::GlobalJob { deadline: Duration::ZERO };
+    let mut world = cluster_with(on("20 0 * * *"), ServiceSpec { mode, ..template("done") });
+    let lost = world.state.nodes().find(|node| node.hostname == "n2").expect("a member").id;
+    world.power_off(lost);
+    run_until(&mut world, 20 * MINUTE + 5);
+    assert_eq!(job(&world).history[0].message, "left out nodes that were down: n2");
+}

@@ -440,10 +440,9 @@ impl pb::control_server::Control for Control {
         let operation =
             with_keep_volumes(keep_volumes, AdmissionRequest::RemoveNode { node: id.to_string(), force });
         let (_, after) = self.admit(request_id, operation).await?;
-        Ok(Response::new(pb::RemoveNodeResponse {
-            id: id.to_string(),
-            warnings: volumes::data_loss_warnings(&state, &after, id),
-        }))
+        let mut warnings = volumes::data_loss_warnings(&state, &after, id);
+        warnings.extend(rswarm_control::backups::removal_warning(&state, id));
+        Ok(Response::new(pb::RemoveNodeResponse { id: id.to_string(), warnings }))
     }
 
     async fn create_service(

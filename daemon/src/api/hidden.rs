@@ -55,7 +55,8 @@ pub fn mask_backup_policy(policy: &mut pb::BackupPolicy) {
     let hooks = policy.spec.iter_mut().flat_map(|spec| [&mut spec.before, &mut spec.after]);
     hooks.filter(|hook| !hook.is_empty()).for_each(|hook| *hook = vec![REDACTED.to_owned()]);
     let errors = policy.last.iter_mut().chain(&mut policy.last_stored).map(|result| &mut result.error);
-    let errors = errors.chain(policy.verified.iter_mut().map(|verified| &mut verified.error));
+    let failures = policy.repositories.iter_mut().filter_map(|it| it.failure.as_mut());
+    let errors = errors.chain(policy.verified.iter_mut().chain(failures).map(|verified| &mut verified.error));
     errors.filter(|error| !error.is_empty()).for_each(|error| REDACTED.clone_into(error));
 }
 

@@ -53,15 +53,19 @@ fn perform_job(daemon: &UnixStream) -> Result<Output> {
     let storage: Arc<dyn Storage> = Arc::new(Cancelable(storage));
     let open = || Repository::open(storage.clone(), &password);
     let existing = || open()?.context("there is no repository");
-    let mut snapshots = Vec::new();
+    let (mut snapshots, mut output) = (Vec::new(), Output::default());
     match operation {
         Operation::ListVolumes => bail!("only the daemon can list these repositories"),
         Operation::ListSnapshots => {
             snapshots = open()?.map(|it| it.snapshots()).transpose()?.unwrap_or_default()
         }
         Operation::CheckWritable => Repository::open_or_init(storage.clone(), &password)?.check_writable()?,
-        Operation::Upload { time_ms, cluster, generation, hostname } => {
+        Operation::Upload { time_ms, cluster, generation, hostname, needs_check } => {
             let repository = Repository::open_or_init(storage.clone(), &password)?;
+            output.is_first = !repository.has_snapshots()?;
+            if needs_check {
+                output.corrupt_packs = repository.repair().context("cannot check the stored data")?;
+            }
             let snapshot = NewSnapshot { time: WallTime(time_ms), cluster, generation, hostname };
             snapshots.push(store_tree(&repository, snapshot, daemon).inspect_err(|error| {
                 if error.downcast_ref().is_some_and(rswarm_backup::Error::is_full) {
@@ -79,7 +83,7 @@ fn perform_job(daemon: &UnixStream) -> Result<Output> {
             existing()?.restore(&id, &mut |item| protocol::send(daemon, &to_frame(item)))?
         }
     }
-    Ok(Output { snapshots: snapshots.into_iter().map(Snapshot).collect(), ..Output::default() })
+    Ok(Output { snapshots: snapshots.into_iter().map(Snapshot).collect(), ..output })
 }
 
 fn open_s3(settings: S3Settings) -> Result<S3Storage> {

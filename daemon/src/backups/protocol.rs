@@ -43,7 +43,7 @@ pub(super) enum Operation {
     ListVolumes,
     ListSnapshots,
     CheckWritable,
-    Upload { time_ms: u64, cluster: String, generation: u64, hostname: String },
+    Upload { time_ms: u64, cluster: String, generation: u64, hostname: String, needs_check: bool },
     ApplyRetention { encoded_spec: Vec<u8>, cluster: String, now_ms: u64 },
     Download { id: String },
 }
@@ -54,6 +54,9 @@ pub(super) type Outcome = Result<Output, String>;
 pub(super) struct Output {
     pub(super) volumes: Vec<String>,
     pub(super) snapshots: Vec<Snapshot>,
+    /// Whether an upload found no earlier snapshot.
+    pub(super) is_first: bool,
+    pub(super) corrupt_packs: u64,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -104,7 +104,8 @@ impl Repository {
         progress: Progress,
     ) -> Result<StoredSnapshot> {
         let (NewSnapshot { time, cluster, generation }, hostname) = (snapshot, crate::machine::hostname());
-        let operation = Operation::Upload { time_ms: time.0, cluster, generation, hostname };
+        let needs_check = self.destination.needs_check;
+        let operation = Operation::Upload { time_ms: time.0, cluster, generation, hostname, needs_check };
         let mut output = self.execute(operation, Tree::Upload(directory.into(), progress)).await?;
         let SnapshotInfo { id, total_bytes, added_bytes, .. } =
             output.snapshots.pop().context("no snapshot was stored")?.0;
@@ -114,6 +115,8 @@ impl Repository {
             id,
             total_bytes,
             sent_bytes: added_bytes,
+            is_first: output.is_first,
+            corrupt_packs: output.corrupt_packs,
         })
     }
 

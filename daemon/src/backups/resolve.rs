@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use rswarm_control::State;
+use rswarm_control::admission::Rejection;
 use rswarm_control::backups::{self, Destination};
 use rswarm_proto::v1 as pb;
 use tonic::Status;
@@ -25,7 +26,13 @@ pub fn destination(
     let resolved = pb::BackupDestination { name, credentials, ..Default::default() };
     let Destination::Node(node) = parsed else { return Ok(resolved) };
     let node = backups::destination_node(state, &node)
-        .map_err(|error| Status::failed_precondition(error.to_string()))?;
+        .map_err(|error| match error {
+Rejection::NotFound(_) => Status::failed_precondition(format!(
+            "{error}; to read the backups of a removed node, copy its /var/lib/rswarm/backups to another node, and \
+             pass --from node:NAME"
+)),
+_ => Status::failed_precondition(error.to_string()),
+})?;
     if node.status.is_lost() {
         return Err(Status::failed_precondition(format!("node {} is down", node.hostname)));
     }

@@ -307,7 +307,12 @@ async fn start_new_epoch(cluster: &Cluster) -> Result<(), cluster::WriteError> {
     let change = rswarm_control::membership::begin_epoch(&state, status.epoch.0, node, &me.addr);
     if let Some(change) = change {
         tracing::warn!(epoch = %status.epoch, "re-creating the cluster from this manager's state");
-        cluster.commit(vec![change], clock::cluster_time_after(state.cluster_time())).await?;
+        let mut changes = vec![change];
+        changes.extend(rswarm_control::cron::after_quorum_loss(
+            &state,
+            rswarm_control::WallTime(clock::now().0),
+        ));
+        cluster.commit(changes, clock::cluster_time_after(state.cluster_time())).await?;
     }
     Ok(())
 }

@@ -33,9 +33,10 @@ pub fn render_cron_job(cron: &CronJob) -> Value {
 
 /// A backup policy with its defaults filled in, as `backup inspect` shows it.
 pub fn render_backup_policy(policy: &BackupPolicy) -> Value {
-    let verification = policy.verified.as_ref().map(|last| {
+    let verification = policy.verification().map(|last| {
         Struct::new("Verification")
             .with("Snapshot", &last.snapshot)
+            .with("Destination", &last.destination)
             .with("At", time(last.at))
             .with("Error", &last.error)
     });

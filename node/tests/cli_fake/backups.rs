@@ -40,7 +40,13 @@ impl pb::backups_server::Backups for FakeBackups {
                 finished_at_ms: 2000,
                 paused_ns: 12_345_678,
                 error: if request.get_ref().volume.is_empty() { "node:n3 is full\x1b[2J" } else { "" }.into(),
-                stored: vec![pb::StoredSnapshot { destination, id, total_bytes, sent_bytes: 3000 }],
+                stored: vec![pb::StoredSnapshot {
+                    destination,
+                    id,
+                    total_bytes,
+                    sent_bytes: 3000,
+                    ..Default::default()
+                }],
                 ..Default::default()
             }),
         };

@@ -150,8 +150,7 @@ fn the_after_hook_follows_a_timeout_a_cancellation_and_a_crash() {
     };
 
     run(manager, "volume backup set data --before wait --after after --hook-timeout 1s").success();
-    run(manager, "volume backup run data")
-        .rejected(1, &["the before hook timed out after 1s: no lock "]);
+    run(manager, "volume backup run data").rejected(1, &["the before hook timed out after 1s: no lock "]);
     assert!(run(manager, "status").out.contains("the before hook timed out"));
     wait_for_hooks(home);
 

@@ -23,7 +23,7 @@ function cronJob({ name, schedule, next_ms, runs }) {
 }
 
 const backup = (one) => [mood(one.status, one.volume || '(cluster)'), one.state,
-  one.last_ms ? [ago(one.last_ms), ` ago, ${bytes(one.bytes)}`] : 'never', one.next_ms && exact(one.next_ms), one.destinations, one.error];
+  one.last_ms ? [ago(one.last_ms), ` ago, ${bytes(one.bytes)}`] : 'none recorded', one.next_ms && exact(one.next_ms), one.destinations, one.error];
 
 export const schedules = (redraw) => [
   section('Cron jobs', part('cron jobs', [...board.job.values()], redraw, (one) => one.name, (a, b) => byName(a.name, b.name)),

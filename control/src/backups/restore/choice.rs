@@ -81,6 +81,16 @@ impl Catalog {
             .ok_or_else(|| self.not_found(volume, LATEST))
     }
 
+    /// The snapshots that the same run has stored in other destinations.
+    pub fn copies_elsewhere(
+        &self,
+        (destination, chosen): &(String, SnapshotInfo),
+    ) -> Vec<(String, SnapshotInfo)> {
+        let run = (chosen.time, &chosen.cluster, chosen.generation);
+        let others = self.snapshots.iter().filter(|(name, _)| name != destination);
+        others.filter(|(_, it)| (it.time, &it.cluster, it.generation) == run).cloned().collect()
+    }
+
     /// A warning if the newest snapshot is less than half the size of an earlier one, as after `volume reset`.
     pub fn shrink_warning(&self, volume: &str) -> Option<String> {
         let (_, newest) = self.newest(|_| true)?;

@@ -201,3 +201,11 @@ fn a_much_smaller_latest_snapshot_causes_a_warning() {
         assert_eq!(catalog.shrink_warning("data").is_some(), warns);
     }
 }
+
+#[test]
+fn a_restore_falls_back_only_to_the_same_run() {
+    let snapshots = [("node:a", 2), ("node:b", 1), ("node:b", 2)]
+        .map(|(name, time)| (name.to_owned(), SnapshotInfo { time: WallTime(time), ..Default::default() }));
+    let catalog = Catalog { snapshots: snapshots.to_vec(), errors: Vec::new() };
+    assert_eq!(catalog.copies_elsewhere(&snapshots[0]), snapshots[2..]);
+}

@@ -9,7 +9,7 @@ use crate::model::{
 use crate::rejection::Rejection;
 use crate::state::State;
 use crate::template::Placeholders;
-use crate::volume_use::{VolumeIndex, VolumeSlot};
+use crate::volume_use::VolumeSlot;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,30 +71,16 @@ pub(super) fn isolated_spec(writer: &Service, name: &str) -> Result<ServiceSpec,
 }
 
 impl Verification {
-    /// Replaces every mount through which the container could change live data, and expands placeholders as for the
-    /// writer's slot.
-    pub(super) fn replace_mounts(
-        &mut self,
-        state: &State,
-        index: &VolumeIndex,
-        writer: &VolumeSlot,
-        volume: &str,
-    ) {
-        let Self { name: owner, node, restores, spec, warnings } = self;
+    /// Replaces every live mount, and expands placeholders as for the writer's slot. Sockets and FIFOs work even through
+    /// read-only mounts.
+    pub(super) fn replace_mounts(&mut self, state: &State, writer: &VolumeSlot, volume: &str) {
+        let Self { name: owner, node, restores, spec, warnings, .. } = self;
         let (service, node_id) = (&writer.service, node.id.to_string());
         let placeholders = Placeholders::from_parts(
             (service.id, &service.spec.name),
             (writer.slot, TaskId(0)),
             (&node_id, &node.hostname),
         );
-        // A reader on another node would split the volume's placement group.
-        let is_here = |name: &str| match state.volume(name).filter(|it| it.scope == VolumeScope::Single) {
-            Some(live) => {
-                live.home_and_target().eq([node.id])
-                    && index.users(name).all(|(unit, _)| unit.allows_node(node))
-            }
-            None => index.copies(name).iter().any(|(holder, _)| *holder == node.id),
-        };
         let mut scratch = BTreeMap::new();
         for container in &mut Arc::make_mut(&mut spec.task).containers {
             for text in container.env.iter_mut().map(|it| &mut it.value).chain(&mut container.hostname) {
@@ -104,15 +90,12 @@ impl Verification {
                 if let Mount::Bind { source, .. } | Mount::Volume { source, .. } = mount {
                     *source = placeholders.expand(source);
                 }
-                let Mount::Volume { source, target, read_only, no_copy, spec, scope, upload } = mount else {
+                let Mount::Volume { source, target, no_copy, spec, scope, upload, .. } = mount else {
                     return isolate_host_path(mount, warnings);
                 };
                 let is_named = !source.is_empty();
                 let is_restored = is_named && (source == volume || state.backup_policy(source).is_some());
-                // Even a read-only mount merges its upload into the volume.
-                let is_input =
-                    *read_only && upload.is_none() && (spec.is_node_independent() || is_here(source));
-                if !is_restored && (is_input || !is_named && spec.options.is_empty()) {
+                if !is_named && spec.options.is_empty() {
                     return true;
                 }
                 let next = format!("{owner}-{}", scratch.len());
@@ -138,12 +121,11 @@ impl Verification {
     }
 }
 
-/// Makes a bind mount harmless. Returns whether it stays. Sockets and devices work even through read-only mounts.
+/// Makes a bind mount harmless. Returns whether it stays. Only the time zone files are known to be plain files.
 fn isolate_host_path(mount: &mut Mount, warnings: &mut Vec<String>) -> bool {
-    let is_input = mount.read_only_data_path().is_some() && !mount.exposes_daemon();
     let is_output = mount.writable_data_path().is_some();
     let Mount::Bind { source, target, read_only, propagation, .. } = mount else { return true };
-    if is_input || ["/etc/localtime", "/etc/timezone"].contains(&source.as_str()) {
+    if ["/etc/localtime", "/etc/timezone"].contains(&source.as_str()) {
         (*read_only, *propagation) = (true, Propagation::Private);
         return true;
     }

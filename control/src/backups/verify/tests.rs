@@ -7,11 +7,11 @@ use crate::testing::{Testbed, port, with_task};
 use crate::volumes::record_reported_copies;
 
 fn plan(testbed: &Testbed) -> Result<Verification, Rejection> {
-    Verification::plan(&testbed.state, "data", 1, "", false)
+    Verification::plan(&testbed.state, "data", 1, "", &[])
 }
 
 #[test]
-fn the_container_shares_nothing_writable_with_the_service() {
+fn the_container_shares_no_mount_with_the_service() {
     let mut spec = with_task(database(), |task| {
         let container = &mut task.containers[0];
         container.labels.insert("tier".into(), "db".into());
@@ -29,17 +29,17 @@ fn the_container_shares_nothing_writable_with_the_service() {
     });
     spec.endpoint.ports.push(port(Some(5432), 5432, PortMode::Host));
     let (mut testbed, nodes) = running(spec);
-    let Verification { name, node, restores, spec, warnings } = plan(&testbed).expect("a plan");
+    let Verification { name, node, restores, spec, warnings, .. } = plan(&testbed).expect("a plan");
     let container = &spec.task.containers[0];
     let sources = container.mounts.iter().map(|mount| match mount {
         Mount::Bind { source, .. } | Mount::Volume { source, .. } => source.replace(&name, "scratch"),
         Mount::Tmpfs { .. } => "tmpfs".into(),
     });
-    assert_eq!(sources.collect::<Vec<_>>(), ["scratch-0", "scratch-1", "", "/etc/db"]);
+    assert_eq!(sources.collect::<Vec<_>>(), ["scratch-0", "scratch-1", ""]);
     assert!(container.labels.is_empty() && !container.options.host_pid && spec.task.networks.is_empty());
     assert_eq!(
         (spec.endpoint, node.id, restores.len(), warnings.len()),
-        (Default::default(), nodes[0], 1, 3)
+        (Default::default(), nodes[0], 1, 4)
     );
     set_policy(&mut testbed, "wal", None);
     assert!(plan(&testbed).expect("a plan").restores.keys().eq(["data", "wal"]));
@@ -100,4 +100,37 @@ fn an_interrupted_verification_expires_without_raising_problems() {
         .expect("a report");
     testbed.tick();
     assert!(testbed.state.cluster_volumes().map(|volume| &volume.name).eq(["data", "wal"]));
+}
+
+#[test]
+fn a_read_only_volume_is_replaced_too() {
+    let (mut testbed, _) = running(database());
+    let mut reader = with_task(database(), |task| {
+        if let [Mount::Volume { source, .. }, Mount::Volume { read_only, .. }] =
+            &mut task.containers[0].mounts[..]
+        {
+            (*source, *read_only) = ("own".into(), true);
+        }
+    });
+    reader.name = "reader".into();
+    testbed.service(reader);
+    testbed.settle();
+    let planned = Verification::plan(&testbed.state, "own", 1, "", &[]).expect("a plan");
+    assert!(planned.spec.task.volumes().all(|volume| volume.starts_with(&planned.name)));
+}
+
+#[test]
+fn the_command_replaces_that_of_a_cron_job() {
+    let mut testbed = Testbed::new();
+    testbed.node("n1", 1024);
+    testbed.upgrade();
+    let mut job = with_task(database(), |task| task.containers[0].args = vec!["dump".into()]);
+    job.mode =
+        crate::model::Mode::ReplicatedJob { completions: 1, max_concurrent: 0, deadline: Duration::ZERO };
+    let put = Change::PutCronJob { version: 0, spec: Box::default(), job: Box::new(job), declaration: None };
+    testbed.commit(vec![put]).expect("a cron job");
+    assert!(plan(&testbed).expect_err("a rejection").to_string().contains("-- COMMAND"));
+    let planned = Verification::plan(&testbed.state, "data", 1, "", &["check".into()]).expect("a plan");
+    let container = &planned.spec.task.containers[0];
+    assert!(planned.replaces_command && container.command == ["check"] && container.args.is_empty());
 }

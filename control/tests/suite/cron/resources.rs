@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::contents;
-use rswarm_control::{images, volumes};
+use crate::scenarios::described;
+use rswarm_control::admission::BackupAction;
+use rswarm_control::{backups, images, volumes};
 
 #[test]
 fn the_next_run_gets_a_new_version_and_no_finished_run_executes_again() {
@@ -68,10 +70,12 @@ fn runs_stay_with_their_data_even_if_none_is_kept() {
             upload: None,
         },
     ] {
+        let is_host_path = matches!(mount, Mount::Bind { .. });
         let mut writer = template("work");
         Arc::make_mut(&mut writer.task).containers[0].mounts.push(mount);
         let mut world = cluster_with(CronSpec { keep_successful: 0, ..on(MINUTELY) }, writer);
         run_until(&mut world, 17 * MINUTE + 1);
+        assert_eq!(job(&world).placeholder_service().stays_with_host_path(), is_host_path);
         let home = newest_task(&world).node.expect("it runs");
         run_until(&mut world, 17 * MINUTE + 30);
         assert_eq!(world.state.services().count(), 0);
@@ -86,5 +90,50 @@ fn runs_stay_with_their_data_even_if_none_is_kept() {
         world.power_on(home);
         run_until(&mut world, 20 * MINUTE + 30);
         assert_eq!(job(&world).succeeded, 2);
+    }
+}
+
+#[test]
+fn a_backup_that_stops_writers_waits_for_runs() {
+    let backup = |world: &mut World, action| {
+        let now = WallTime(world.now.0);
+        submit(world, &Request::ChangeBackup { volume: "data".into(), action, now })
+    };
+    let mut world =
+        cluster_with(on(MINUTELY), described(&["service", "job", "volume=data"], template("demo")));
+    run_until(&mut world, 17 * MINUTE + 5);
+    let mut spec = BackupSpec { destinations: vec!["node:m1".into()], ..BackupSpec::default() };
+    assert!(backups::warnings(&world.state, "data", &spec).concat().contains("unfinished run"));
+    spec.consistency = Consistency::Stop;
+    backup(&mut world, BackupAction::Set(Box::new(spec))).expect("it is valid");
+    assert!(backup(&mut world, BackupAction::Run).is_err_and(|why| why.contains("cron job job")));
+    exit(&mut world, 0);
+    backup(&mut world, BackupAction::Run).expect("the run has ended");
+
+    run_until(&mut world, 18 * MINUTE + 5);
+    let stops_writers = |world: &mut World| {
+        let run = world.state.backup_run("data").expect("a backup").id;
+        backup(world, BackupAction::StopWriters { run, stop: true }).expect("a policy");
+        world.state.backup_run("data").expect("a backup").stops_writers
+    };
+    assert!(!stops_writers(&mut world));
+    exit(&mut world, 0);
+    assert!(stops_writers(&mut world));
+    assert_eq!(states(&world), "succeeded succeeded");
+}
+
+#[test]
+fn a_scheduled_backup_waits_a_limited_time_for_a_run_that_is_due_with_it() {
+    let mut world =
+        cluster_with(on(MINUTELY), described(&["service", "job", "volume=data"], template("demo")));
+    run_until(&mut world, 17 * MINUTE + 5);
+    exit(&mut world, 0);
+    let (schedule, destinations) = (on(MINUTELY).schedule, vec!["node:m1".into()]);
+    let action = BackupAction::Set(Box::new(BackupSpec { schedule, destinations, ..BackupSpec::default() }));
+    let now = WallTime(world.now.0);
+    submit(&mut world, &Request::ChangeBackup { volume: "data".into(), action, now }).expect("it is valid");
+    for (second, has_started) in [(28, false), (31, true)] {
+        run_until(&mut world, 18 * MINUTE + second);
+        assert_eq!(world.state.backup_run("data").is_some(), has_started);
     }
 }

@@ -25,6 +25,20 @@ fn reconcile(state: &mut State, now: Timestamp) -> Proposal {
     proposal
 }
 
+/// Restores the current state, and returns what `restore` says about cron jobs.
+fn restore_at(world: &mut World, now: Timestamp) -> String {
+    let (hostname, addr, availability) = ("fresh".into(), "10.9.1.1:2377".into(), Availability::Active);
+    let node = BootstrapNode {
+        hostname,
+        addr,
+        availability,
+        description: Description { level: level::LATEST, ..Description::default() },
+    };
+    let missed = cron::missed_since_backup(&world.state, WallTime(now.0));
+    world.state = restore(&world.state, &node, 9, now).expect("a later epoch").state;
+    missed.concat()
+}
+
 #[test]
 fn a_recently_missed_time_runs_late_and_an_older_one_is_reported() {
     let mut world = cluster_with(on("30 2 * * *"), template("done"));
@@ -120,17 +134,9 @@ fn resuming_discards_the_times_that_have_passed() {
 fn restoring_an_old_backup_starts_nothing_and_reports_the_missed_times() {
     let mut world = cluster_with(on("30 2 * * *"), template("demo"));
     jump_to(&mut world, 2 * HOUR + 30 * MINUTE);
-    let (hostname, addr, availability) = ("fresh".into(), "10.9.1.1:2377".into(), Availability::Active);
-    let node = BootstrapNode {
-        hostname,
-        addr,
-        availability,
-        description: Description { level: level::LATEST, ..Description::default() },
-    };
     let now = Timestamp((21 * DAY + 12 * HOUR) * 1000);
-    world.state = restore(&world.state, &node, 9, now).expect("a later epoch").state;
-    let missed = cron::missed_since_backup(&world.state, WallTime(now.0));
-    assert_eq!(missed, ["cron job job missed 21 runs since 1970-01-02 02:30:00 UTC"]);
+    let missed = restore_at(&mut world, now);
+    assert!(missed.starts_with("cron job job was due 21 times since 1970-01-02 02:30:00 UTC"), "{missed}");
     reconcile(&mut world.state, now);
     assert_eq!(states(&world), "failed missed");
     assert!(world.state.tasks().all(|task| !task.is_wanted()), "the interrupted run does not execute again");
@@ -146,4 +152,30 @@ fn a_catch_up_run_does_not_hide_missed_times() {
     jump_to(&mut world, 2 * DAY + 2 * HOUR + 30 * MINUTE);
     run_until(&mut world, 2 * DAY + 2 * HOUR + 31 * MINUTE);
     assert!(!problems(&world).concat().contains("missed"));
+}
+
+#[test]
+fn an_at_most_once_job_does_not_catch_up_after_a_restore() {
+    for (at_most_once, expected, missed) in [(true, "missed", 2), (false, "missed running", 1)] {
+        let mut world = cluster_with(CronSpec { at_most_once, ..on(MINUTELY) }, template("demo"));
+        let now = Timestamp((18 * MINUTE + 5) * 1000);
+        assert_eq!(restore_at(&mut world, now).contains("runs now"), !at_most_once);
+        reconcile(&mut world.state, now);
+        assert_eq!((states(&world).as_str(), job(&world).missed), (expected, missed));
+        assert!(job(&world).history[0].message.contains("may have run"));
+    }
+}
+
+#[test]
+fn only_started_at_most_once_runs_continue_after_quorum_loss() {
+    for (at_most_once, expected) in [(true, "running failed missed"), (false, "running queued")] {
+        let spec = CronSpec { at_most_once, overlap: Overlap::Queue, ..on(MINUTELY) };
+        let mut world = cluster_with(spec, template("demo"));
+        run_until(&mut world, 18 * MINUTE + 1);
+        let changes = cron::after_quorum_loss(&world.state, WallTime(19 * MINUTE * 1000));
+        if !changes.is_empty() {
+            world.commit(changes).expect("nobody else writes");
+        }
+        assert_eq!(states(&world), expected);
+    }
 }

@@ -94,7 +94,8 @@ impl Run {
         });
         let _none_can_start = stopped.await.ok().with_context(|| {
             format!(
-                "the volume's writers did not stop within {STOP_TIMEOUT:?}: check their stop grace period"
+                "the volume's writers did not stop within {STOP_TIMEOUT:?}: check their stop grace period, and \
+                 whether a cron job was running"
             )
         })?;
         self.handle.begin_step("copying with the writers stopped", 0);

@@ -148,6 +148,7 @@ impl RunDriver<'_> {
         if let Some(node) = destination.node.parse().ok().and_then(|id| state.node(id)) {
             check_leaves_node(&state, &self.policy.volume, node).map_err(Status::failed_precondition)?;
         }
-        Ok(destination)
+        let needs_check = self.policy.repository(name).is_some_and(|it| it.suspected_at.is_some());
+        Ok(pb::BackupDestination { needs_check, ..destination })
     }
 }

@@ -9,7 +9,7 @@ use crate::clock;
 use crate::rpc::{Sink, Stream, stream_from_channel};
 use download::{download, is_lost, wait_until};
 use pb::restore_volume_event::{Done, What};
-use rswarm_control::admission::{self, Request};
+use rswarm_control::admission::{self, BackupAction, Request};
 use rswarm_control::backups::restore::{self as plan, LATEST};
 use rswarm_control::model::{Node, Upload, VolumeOrigin};
 use rswarm_control::state::State;
@@ -173,9 +173,13 @@ impl RestoreJob {
         let request = &self.request;
         let volume = if request.all { target } else { &request.volume };
         let mut catalog = self.source.catalog(volume).await?;
+        for name in self.source.vanished(volume, &catalog) {
+            download::record_finding(&self.control, volume, BackupAction::RecordLoss(name)).await;
+        }
         catalog.snapshots.retain(|(_, it)| it.cluster.starts_with(&request.cluster));
-        let snapshot =
-            to_message(volume, catalog.choose(state, volume, &request.snapshot).map_err(rejected)?);
+        let chosen = catalog.choose(state, volume, &request.snapshot).map_err(rejected)?;
+        let (mut snapshot, mut fallbacks) =
+            (to_message(volume, chosen), catalog.copies_elsewhere(chosen).into_iter());
         plan::check_target(state, target, request.replace).map_err(rejected)?;
         if Upload::is_volume(target) {
             let warning = format!(
@@ -194,7 +198,16 @@ impl RestoreJob {
             }
         }
         let report = |progress| self.report(target, progress);
-        let adoption = download(&self.control, &self.source, &snapshot, (node, target), report).await?;
+        let adoption = loop {
+            let result = download(&self.control, &self.source, &snapshot, (node, target), report).await;
+            let (Err(error), Some(next)) = (&result, fallbacks.next()) else { break result? };
+            self.send(
+                target,
+                What::Warning(format!("{}; trying the same backup in {}", error.message(), next.0)),
+            )
+            .await;
+            snapshot = to_message(volume, &next);
+        };
         Ok(Downloaded { target: target.to_owned(), snapshot, adoption })
     }
 

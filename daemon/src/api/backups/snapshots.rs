@@ -96,7 +96,11 @@ impl Source {
         let lists = join_all(names.iter().map(|name| self.read(volume, name))).await;
         let mut catalog = Catalog::default();
         for (name, list) in names.iter().zip(lists) {
+            let known = self.state.backup_policy(volume).and_then(|policy| policy.repository(name));
             match list {
+                Ok(snapshots) if snapshots.is_empty() && known.is_some_and(|it| it.has_snapshots) => {
+                    catalog.errors.push(vanished_error(name));
+                }
                 Ok(snapshots) => catalog.snapshots.extend(snapshots.into_iter().map(|it| (name.clone(), it))),
                 Err(error) => catalog.errors.push(error),
             }
@@ -109,6 +113,14 @@ impl Source {
             return Err(Status::not_found(format!("{why}\nhelp: name the destination with --from")));
         }
         Ok(catalog)
+    }
+
+    /// The destinations that have lost their snapshots. Other credentials than the policy's may name another server.
+    pub(super) fn vanished(&self, volume: &str, catalog: &Catalog) -> Vec<String> {
+        let uses_policy = self.given.credentials.is_empty() && self.given.credentials_file.is_empty();
+        let mut names = search_destinations(&self.state, volume);
+        names.retain(|name| uses_policy && catalog.errors.contains(&vanished_error(name)));
+        names
     }
 
     /// A destination with its credentials. By default, they are those of a policy that writes to it.
@@ -133,6 +145,10 @@ impl Source {
         let snapshots = Repository::new(&self.access, &destination, volume).snapshots().await;
         snapshots.map_err(|error| format!("cannot read {name}: {error:#}"))
     }
+}
+
+fn vanished_error(destination: &str) -> String {
+    format!("the snapshots that were stored in {destination} have vanished")
 }
 
 pub(super) fn to_message(

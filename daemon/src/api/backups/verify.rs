@@ -2,7 +2,7 @@
 
 mod check;
 
-use super::restore::download::{download, is_lost, wait_until};
+use super::restore::download::{download, is_lost, record_finding, wait_until};
 use super::snapshots::{Source, to_message};
 use crate::api::control::{Control, rejected};
 use crate::clock;
@@ -30,8 +30,8 @@ pub(super) async fn verify(
     mut request: pb::VerifyVolumeBackupRequest,
 ) -> Result<Stream<pb::VerifyVolumeEvent>, Status> {
     let source = Source::open(control, request.source.take()).await?;
-    let (id, has_command) = (u64::from_le_bytes(random_bytes()), !request.command.is_empty());
-    let plan = Verification::plan(&source.state, &request.volume, id, &request.node, has_command)
+    let id = u64::from_le_bytes(random_bytes());
+    let plan = Verification::plan(&source.state, &request.volume, id, &request.node, &request.command)
         .map_err(rejected)?;
     let (sink, events) = mpsc::channel(16);
     let job =
@@ -77,7 +77,12 @@ impl VerifyJob {
         };
         if self.cluster.state().backup_policy(volume).is_some() {
             let now = self.control.manager()?.wall_time().await?;
-            let result = BackupVerification { snapshot: snapshot.id.clone(), at: now, error: error.clone() };
+            let result = BackupVerification {
+                snapshot: snapshot.id.clone(),
+                destination: snapshot.destination.clone(),
+                at: now,
+                error: error.clone(),
+            };
             let action = BackupAction::RecordVerification(result);
             self.cluster.admit(&Request::ChangeBackup { volume: volume.clone(), action, now }).await?;
         }
@@ -93,6 +98,9 @@ impl VerifyJob {
         let (state, volume) = (&self.source.state, &self.request.volume);
         let name = if self.request.snapshot.is_empty() { LATEST } else { &self.request.snapshot };
         let catalog = self.source.catalog(volume).await?;
+        for name in self.source.vanished(volume, &catalog) {
+            record_finding(&self.control, volume, BackupAction::RecordLoss(name)).await;
+        }
         let chosen = catalog.choose_to_verify(state, volume, name).map_err(rejected)?.clone();
         if name == LATEST {
             for error in catalog.errors {
@@ -122,7 +130,13 @@ impl VerifyJob {
         }
         self.cluster.admit(&Request::CreateNetwork(self.plan.network())).await?;
         for (source, snapshot, scratch) in downloads {
-            match download(&self.control, source, &snapshot, (node, scratch), |it| self.report(it)).await {
+            let report = |mut progress: pb::BackupProgress| {
+                if snapshot.volume != self.request.volume {
+                    progress.step += &format!(" (volume {})", snapshot.volume);
+                }
+                self.report(progress);
+            };
+            match download(&self.control, source, &snapshot, (node, scratch), report).await {
                 Ok(adoption) => self.cluster.admit(&adoption).await?,
                 Err(status) if status.code() == Code::Aborted => return Err(status),
                 Err(status) => {
@@ -140,10 +154,10 @@ impl VerifyJob {
             &self.request.volume,
             self.id,
             &node.id.to_string(),
-            true,
+            &self.request.command,
         );
         let current = current.map_err(rejected)?;
-        if current.restores != *restores {
+        if current.restores != *restores || current.replaces_command != self.plan.replaces_command {
             return Err(Status::aborted("the service's volumes have changed; try again"));
         }
         self.cluster

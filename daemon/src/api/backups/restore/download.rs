@@ -5,7 +5,7 @@ use crate::api::control::Control;
 use crate::backups::store;
 use crate::manager::cluster::Cluster;
 use crate::rpc::dial::Purpose;
-use rswarm_control::admission::{Request, VolumeAction};
+use rswarm_control::admission::{BackupAction, Request, VolumeAction};
 use rswarm_control::model::{CopyLocation, Node};
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
@@ -47,6 +47,14 @@ pub async fn download(
         BackupAgentClient::new(channel).download_volume_backup(request).await.map_err(failed)?.into_inner();
     let generation = loop {
         let status = timeout(REPORT_TIMEOUT, statuses.message()).await.map_err(|_| interrupted())?;
+        if status.as_ref().is_err_and(|error| error.message().contains(rswarm_backup::Error::DAMAGED)) {
+            record_finding(
+                control,
+                &snapshot.volume,
+                BackupAction::RecordDamage(snapshot.destination.clone()),
+            )
+            .await;
+        }
         let status = status.map_err(failed)?.ok_or_else(interrupted)?;
         status.progress.into_iter().for_each(&report);
         if let Some(generation) = status.generation {
@@ -65,6 +73,17 @@ pub async fn download(
     }
     let action = VolumeAction::Adopt { node: node.id.to_string(), generation: Some(generation) };
     Ok(Request::ChangeVolume { name: target.to_owned(), action })
+}
+
+/// Records what is wrong with a repository, for `status` and the next backup.
+pub async fn record_finding(control: &Control, volume: &str, action: BackupAction) {
+    let record = async {
+        let (volume, now) = (volume.to_owned(), control.manager()?.wall_time().await?);
+        control.cluster()?.admit(&Request::ChangeBackup { volume, action, now }).await.map_err(Status::from)
+    };
+    if let Err(error) = record.await {
+        tracing::warn!(volume, error = error.message(), "cannot record that a backup is damaged");
+    }
 }
 
 /// Returns whether the state has met the condition in time.

@@ -20,6 +20,7 @@ use tonic::transport::Channel;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 /// The delay before a command that stands in for a health check is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const TIMED_OUT: &str = "the command did not finish within --timeout";
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 const LOG_LINES: i64 = 20;
 /// Only the end of longer output is kept.
@@ -50,10 +51,13 @@ impl VerifyJob {
             .unwrap_or(DEFAULT_TIMEOUT);
         let (deadline, node) = (Instant::now() + limit, &self.plan.node);
         self.report_step(format!("starting an isolated container on {}", node.hostname));
+        let is_awaited = |task: &Task| self.plan.replaces_command && task.observed == Observed::Running;
         let is_decided = |state: &State| {
             is_lost(state, node)
                 || state.service_by_name(&self.plan.name).is_none()
-                || self.task_in(state).is_some_and(|task| task.observed >= Observed::Running)
+                || self
+                    .task_in(state)
+                    .is_some_and(|task| task.observed >= Observed::Running && !is_awaited(&task))
         };
         wait_until(&self.cluster, limit, is_decided).await;
         let task = self.task()?;
@@ -62,6 +66,14 @@ impl VerifyJob {
                 "the container did not start: {}",
                 task.status_text()
             )));
+        }
+        if self.plan.replaces_command {
+            let error = match task.observed {
+                Observed::Completed => String::new(),
+                Observed::Starting | Observed::Running => TIMED_OUT.into(),
+                _ => format!("the command failed: {}", task.status_text()),
+            };
+            return Ok(self.outcome_with_log(&task, error).await);
         }
         if task.observed != Observed::Running {
             return Ok(self.container_failure(&task).await);
@@ -76,7 +88,7 @@ impl VerifyJob {
         }
         self.report_step("running the command".into());
         loop {
-            let mut outcome = Outcome::failure("the command did not finish within --timeout");
+            let mut outcome = Outcome::failure(TIMED_OUT);
             let result = timeout_at(deadline, self.run_command(&task, &mut outcome)).await.unwrap_or(Ok(()));
             // Without a health check, only the command can tell when the service has started.
             let is_final =
@@ -124,7 +136,11 @@ impl VerifyJob {
     /// Describes a container that has stopped or is not healthy, with the end of its log if that can be read.
     async fn container_failure(&self, task: &Task) -> Outcome {
         let what = if task.is_live() { "did not become healthy within --timeout" } else { "stopped" };
-        let mut outcome = Outcome::failure(format!("the container {what}: {}", task.status_text()));
+        self.outcome_with_log(task, format!("the container {what}: {}", task.status_text())).await
+    }
+
+    async fn outcome_with_log(&self, task: &Task, error: String) -> Outcome {
+        let mut outcome = Outcome { error, output: Vec::new() };
         let read = async {
             let request =
                 pb::TaskLogsRequest { task_id: task.id.to_string(), tail: LOG_LINES, ..Default::default() };

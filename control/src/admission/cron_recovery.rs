@@ -1,0 +1,78 @@
+//! Cron jobs in a cluster that continues from an older state, and so does not know what has run since.
+
+use crate::model::{CronJob, CronRun, CronRunState};
+use crate::schedule::format_in_zone;
+use crate::state::{Change, State};
+use crate::time::WallTime;
+use crate::volume_use::has_run;
+use std::sync::Arc;
+
+/// Ends the runs that were active in a backup, which would otherwise execute again, and records the times since then.
+pub(super) fn after_restore(state: &State, now: WallTime) -> Vec<Change> {
+    let why = "the cluster was restored from a backup; this run may have completed after that backup";
+    let mut changes = Vec::new();
+    for job in state.cron_jobs() {
+        for run in job.active_runs() {
+            changes.extend(job.end_run(state, run, (CronRunState::Failed, why.into()), now));
+        }
+        changes.extend(skip_due_times(job, now));
+    }
+    changes
+}
+
+/// Keeps at-most-once jobs from repeating work after `init --force-new-cluster`. The lost majority may have started
+/// runs without the surviving manager.
+pub fn after_quorum_loss(state: &State, now: WallTime) -> Vec<Change> {
+    let why = "it may have run before the cluster was recovered, and --at-most-once forbids another attempt";
+    let mut changes = Vec::new();
+    for job in state.cron_jobs().filter(|job| job.spec.at_most_once) {
+        for run in job.active_runs().filter(|run| !has_started_all_tasks(state, run)) {
+            changes.extend(job.end_run(state, run, (CronRunState::Failed, why.into()), now));
+        }
+        changes.extend(skip_due_times(job, now));
+    }
+    changes
+}
+
+/// One sentence for each cron job of a backup that has been due since the backup was made.
+pub fn missed_since_backup(backup: &State, now: WallTime) -> Vec<String> {
+    let describe = |job: &Arc<CronJob>| {
+        let (due, first) = (job.due(now)?, job.next?);
+        let action = match catches_up(job, due.latest, now) {
+            true => "it runs now, because the latest time is within its catch-up window",
+            false => "it waits for its next time",
+        };
+        Some(format!("cron job {} {}; {action}", job.name, describe_times(job, due.earlier + 1, first)))
+    };
+    backup.cron_jobs().filter_map(describe).collect()
+}
+
+fn has_started_all_tasks(state: &State, run: &CronRun) -> bool {
+    run.service.and_then(|id| state.service(id)).is_some_and(|service| {
+        state.tasks_of(service.id).count() >= service.spec.mode.replicas().unwrap_or(1) as usize
+            && state.tasks_of(service.id).all(|task| has_run(task))
+    })
+}
+
+fn catches_up(job: &CronJob, at: WallTime, now: WallTime) -> bool {
+    !job.spec.at_most_once && job.may_start(at, now)
+}
+
+/// Records the due times as missed, except one that the control loop may still start.
+fn skip_due_times(job: &CronJob, now: WallTime) -> Vec<Change> {
+    let Some((due, first)) = job.due(now).zip(job.next) else { return Vec::new() };
+    let (count, next) = match catches_up(job, due.latest, now) {
+        true if due.earlier == 0 => return Vec::new(),
+        true => (due.earlier, Some(due.latest)),
+        false => (due.earlier + 1, due.next),
+    };
+    let message = describe_times(job, count, first);
+    let entry = CronRun { message, finished_at: Some(now), ..CronRun::new(first, CronRunState::Missed) };
+    vec![job.advance(job.created_at, next, count), job.record(None, entry)]
+}
+
+fn describe_times(job: &CronJob, count: u64, first: WallTime) -> String {
+    let times = if count == 1 { "at".to_owned() } else { format!("{count} times since") };
+    let first = format_in_zone(&job.spec.schedule, first, "%Y-%m-%d %H:%M:%S %Z");
+    format!("was due {times} {first}, and may have run before the cluster was recovered")
+}

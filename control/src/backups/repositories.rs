@@ -1,0 +1,186 @@
+//! Tracks what runs, restores and verifications find out about each repository of a policy.
+
+use super::{Destination, destination_node};
+use crate::ids::NodeId;
+use crate::model::{BackupPolicy, BackupRepository, BackupVerification, StoredSnapshot};
+use crate::rejection::Rejection;
+use crate::state::State;
+use crate::time::WallTime;
+use crate::volume_use::list;
+
+const VANISHED: &str = "all earlier snapshots have vanished; find out what removed them";
+
+/// The warning for the removal of a node that holds backups.
+pub fn removal_warning(state: &State, node: NodeId) -> Option<String> {
+    let is_on_node = |it: &BackupRepository| match it.destination.parse() {
+        Ok(Destination::Node(name)) => {
+            it.has_snapshots && destination_node(state, &name).is_ok_and(|it| it.id == node)
+        }
+        _ => false,
+    };
+    let policies = state.backup_policies().filter(|policy| policy.repositories.iter().any(is_on_node));
+    let subjects: Vec<_> = policies.map(|policy| policy.describe()).collect();
+    let host = &state.node(node).filter(|_| !subjects.is_empty())?.hostname;
+    Some(format!("{host} held backups of {}; set another destination, and run them again", list(subjects)))
+}
+
+/// Records a snapshot of the run that began at `started_at`. Returns an error for the run if the earlier ones are gone.
+pub(super) fn record_snapshot(
+    policy: &mut BackupPolicy,
+    stored: &StoredSnapshot,
+    started_at: WallTime,
+) -> Option<String> {
+    let repository = entry(policy, &stored.destination)?;
+    let has_vanished = repository.has_snapshots && stored.is_first;
+    (repository.has_snapshots, repository.is_lost) = (true, false);
+    repository.suspected_at.take_if(|at| *at < started_at);
+    repository.damage = match (has_vanished, stored.corrupt_packs) {
+        (true, _) => VANISHED.into(),
+        (false, 0) => return None,
+        (false, _) => "a backup replaced corrupt data, so earlier snapshots may be incomplete".into(),
+    };
+    repository.damaged_at = started_at;
+    policy.verified.take_if(|it| it.destination == stored.destination && it.error.is_empty());
+    has_vanished.then(|| format!("{}: {VANISHED}", stored.destination))
+}
+
+/// A pass leaves the repository suspected, because another snapshot may use other packs.
+pub(crate) fn record_verification(policy: &mut BackupPolicy, mut result: BackupVerification) {
+    let has_failed = !result.error.is_empty();
+    if has_failed {
+        suspect(policy, &result.destination, result.at);
+    }
+    if let Some(repository) = entry(policy, &result.destination) {
+        result.destination.clone_from(&repository.destination);
+        repository.is_lost = false;
+        repository.failure = has_failed.then(|| result.clone());
+        if !has_failed && repository.suspected_at.is_none() {
+            repository.damage.clear();
+        }
+    }
+    policy.verified = Some(result);
+}
+
+/// Records that a download has found missing or corrupt data.
+pub(crate) fn record_damage(policy: &mut BackupPolicy, destination: &str, now: WallTime) {
+    suspect(policy, destination, now);
+    if let Some(repository) = entry(policy, destination) {
+        (repository.damage, repository.damaged_at) = ("a snapshot had missing or corrupt data".into(), now);
+    }
+}
+
+/// Records that a destination no longer has the snapshots that were stored in it.
+pub(crate) fn record_loss(policy: &mut BackupPolicy, destination: &str) {
+    if let Some(repository) = entry(policy, destination) {
+        repository.is_lost = repository.has_snapshots;
+    }
+    policy.verified.take_if(|it| it.destination == destination && it.error.is_empty());
+}
+
+/// Records the loss of the repositories on nodes that have been removed.
+pub(super) fn record_removed_nodes(state: &State, policy: &mut BackupPolicy) {
+    let stored = policy.repositories.iter().filter(|it| it.has_snapshots && !it.is_lost);
+    for destination in stored.map(|it| it.destination.clone()).collect::<Vec<_>>() {
+        if let Ok(Destination::Node(name)) = destination.parse()
+            && let Err(Rejection::NotFound(_)) = destination_node(state, &name)
+        {
+            record_loss(policy, &destination);
+        }
+    }
+}
+
+/// A destination that the policy does not name may be another name for any of them.
+fn suspect(policy: &mut BackupPolicy, destination: &str, now: WallTime) {
+    let names = match entry(policy, destination) {
+        Some(_) => vec![destination.to_owned()],
+        None => policy.spec.destinations.clone(),
+    };
+    for name in names {
+        if let Some(repository) = entry(policy, &name) {
+            repository.suspected_at = Some(now);
+        }
+    }
+}
+
+/// `None` unless the policy has this destination.
+fn entry<'a>(policy: &'a mut BackupPolicy, destination: &str) -> Option<&'a mut BackupRepository> {
+    let wanted = destination.parse::<Destination>().ok()?;
+    let name =
+        policy.spec.destinations.iter().find(|it| it.parse::<Destination>().is_ok_and(|it| it == wanted))?;
+    if policy.repository(name).is_none() {
+        policy.repositories.push(BackupRepository { destination: name.clone(), ..Default::default() });
+    }
+    policy.repositories.iter_mut().find(|it| it.destination == *name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn policy() -> BackupPolicy {
+        let mut policy = BackupPolicy::default();
+        policy.spec.destinations = vec!["node:a".into(), "node:b".into()];
+        policy
+    }
+
+    fn verify(policy: &mut BackupPolicy, destination: &str, error: &str) {
+        let (destination, error) = (destination.into(), error.into());
+        record_verification(policy, BackupVerification { destination, error, ..Default::default() });
+    }
+
+    fn store(policy: &mut BackupPolicy, is_first: bool, started_at: u64) -> Option<String> {
+        let stored = StoredSnapshot { destination: "node:a".into(), is_first, ..Default::default() };
+        record_snapshot(policy, &stored, WallTime(started_at))
+    }
+
+    #[test]
+    fn a_repository_is_lost_with_its_node_until_the_next_snapshot() {
+        let (mut policy, mut testbed) = (policy(), crate::testing::Testbed::new());
+        let without_node = testbed.state.clone();
+        let node = testbed.node("a", 1024);
+        testbed.upgrade();
+        store(&mut policy, true, 1);
+        verify(&mut policy, "node:a", "");
+        testbed.commit(vec![policy.clone().into_change()]).expect("a policy");
+        assert!(removal_warning(&testbed.state, node).is_some());
+        record_removed_nodes(&testbed.state, &mut policy);
+        assert!(!policy.repositories[0].is_lost);
+        record_removed_nodes(&without_node, &mut policy);
+        assert!(policy.repositories[0].is_lost && policy.verification().is_none());
+        store(&mut policy, false, 2);
+        assert!(!policy.repositories[0].is_lost);
+    }
+
+    #[test]
+    fn only_the_same_destination_clears_a_failed_verification() {
+        let mut policy = policy();
+        for (destination, error, failures) in [("node:a", "corrupt", 1), ("node:b", "", 1), ("node:a", "", 0)]
+        {
+            verify(&mut policy, destination, error);
+            assert_eq!(policy.failed_verifications().count(), failures);
+        }
+    }
+
+    #[test]
+    fn a_repository_is_suspected_until_a_later_run_has_checked_it() {
+        for destination in ["node:a", "node:alias"] {
+            let mut policy = policy();
+            record_damage(&mut policy, destination, WallTime(5));
+            verify(&mut policy, "node:a", "");
+            for (started_at, is_suspected) in [(4, true), (6, false)] {
+                store(&mut policy, false, started_at);
+                assert_eq!(policy.repositories[0].suspected_at.is_some(), is_suspected);
+            }
+        }
+    }
+
+    #[test]
+    fn vanished_snapshots_fail_one_run_and_stay_reported() {
+        let mut policy = policy();
+        assert_eq!(store(&mut policy, true, 1), None);
+        verify(&mut policy, "node:a", "");
+        assert!(store(&mut policy, true, 2).is_some() && policy.verification().is_none());
+        assert_eq!(store(&mut policy, false, 3), None);
+        assert_eq!(policy.repositories[0].damage, VANISHED);
+    }
+}
