@@ -68,7 +68,7 @@ impl BackupList {
         filter::validate_values(
             filters,
             "state",
-            &["failed", "new", "ok", "running", "suspended", "unprotected"],
+            &["failed", "lost", "new", "ok", "running", "suspended", "unprotected"],
         )?;
         let listed = cx.client().await?.backup_policies().await?;
         let mut all =
