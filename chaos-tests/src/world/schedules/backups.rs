@@ -12,6 +12,7 @@ use rswarm_control::model::{
 };
 use rswarm_control::{NodeId, Proposal, State, WallTime, level, volumes};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The service that writes to the volume.
 pub(in super::super) const DATABASE: &str = "database";
@@ -64,6 +65,9 @@ impl World {
             upload: None,
         });
         let mut spec = ServiceSpec::new(DATABASE, 1, container);
+        // Its node may never return, and the default deadline is longer than a run may take to converge.
+        spec.update.progress_deadline = Duration::from_secs(60);
+        spec.rollback.progress_deadline = spec.update.progress_deadline;
         Arc::make_mut(&mut spec.task)
             .placement
             .constraints
