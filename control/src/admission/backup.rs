@@ -78,6 +78,13 @@ pub(super) fn change(state: &State, volume: &str, action: &BackupAction, now: Wa
                 policy.command("cancel")
             )));
         }
+        Run if policy.suspended == runs::SUSPENDED_BY_RESTORE => {
+            return Err(Rejection::FailedPrecondition(
+                "backups are suspended because the cluster was restored\nhelp: unless this is a rehearsal, run \
+                 `rswarm backup resume --all`"
+                    .into(),
+            ));
+        }
         Run => {
             let run = runs::new_run(state, &VolumeIndex::new(state), &policy, now);
             policy.run = Some(run.map_err(|error| match error {

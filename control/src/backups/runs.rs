@@ -12,6 +12,8 @@ use crate::volume_use::VolumeIndex;
 use std::cell::OnceCell;
 use std::time::Duration;
 
+/// The stored reason of a suspension that also forbids manual runs.
+pub(crate) const SUSPENDED_BY_RESTORE: &str = "the cluster was restored from a backup";
 /// A scheduled run waits while its node has this many runs.
 const RUNS_PER_NODE_MAX: usize = 2;
 /// The longest that a scheduled run waits for cron jobs, unless it would stop them.
@@ -152,7 +154,7 @@ pub(crate) fn finish(policy: &mut BackupPolicy, result: BackupResult, now: WallT
 /// Forgets the runs of a restored cluster and suspends its policies, because the original may still be running.
 pub(crate) fn suspend_after_restore(state: &State) -> impl Iterator<Item = Change> {
     state.backup_policies().map(|policy| {
-        let suspended = "the cluster was restored from a backup".to_owned();
+        let suspended = SUSPENDED_BY_RESTORE.to_owned();
         // A failure may have been followed by backups that this state does not know about.
         let last = policy.last_stored.clone();
         BackupPolicy { suspended, last, next: None, run: None, ..BackupPolicy::clone(policy) }.into_change()

@@ -313,6 +313,7 @@ fn a_restored_cluster_has_no_runs_and_suspended_policies() {
     assert_eq!(run_id(&world), None);
     assert!(!status(&world).contains("canceled"));
     assert_contains(status(&world), "suspended (the cluster was restored");
+    assert_contains(act(&mut world, "data", BackupAction::Run).unwrap_err(), "backup resume --all");
 }
 
 #[test]

@@ -62,8 +62,10 @@ impl Catalog {
     ) -> Result<&(String, SnapshotInfo), Rejection> {
         let cluster = state.cluster().map(|cluster| cluster.id.to_string());
         let own = self.newest(|it| name == LATEST && Some(&it.cluster) == cluster.as_ref());
-        own.filter(|(_, it)| !is_emptied(state, volume, it))
-            .map_or_else(|| self.choose(state, volume, name), Ok)
+        own.filter(|(_, it)| {
+            !is_emptied(state, volume, it) && self.vanished_successor(state, volume, it).is_none()
+        })
+        .map_or_else(|| self.choose(state, volume, name), Ok)
     }
 
     /// The snapshot that was taken closest to one of another volume, by the same cluster.
@@ -123,6 +125,9 @@ impl Catalog {
             let (time, errors) = (format_utc(recorded.started_at), self.errors.join("; "));
             return Some(format!("the backup of {time} is newer than {}, but {errors}", describe(newest)));
         }
+        if let Some(why) = self.vanished_successor(state, volume, newest) {
+            return Some(why);
+        }
         let (why, other) = if is_emptied(state, volume, newest) {
             (
                 "was taken after the volume had started empty",
@@ -137,6 +142,25 @@ impl Catalog {
             )
         };
         other.map(|(_, other)| format!("{} {why}, unlike {}", describe(newest), describe(other)))
+    }
+
+    /// Describes a later backup that was stored in one of the listed destinations, and is no longer there.
+    fn vanished_successor(&self, state: &State, volume: &str, newest: &SnapshotInfo) -> Option<String> {
+        let recorded = state.backup_policy(volume)?.last_stored.as_ref()?;
+        let is_newer =
+            recorded.started_at > newest.time && recorded.stored.iter().all(|it| it.id != newest.id);
+        let lost = recorded
+            .stored
+            .iter()
+            .find(|it| self.snapshots.iter().any(|(name, _)| *name == it.destination))?;
+        let time = format_utc(recorded.started_at);
+        is_newer.then(|| {
+            format!(
+                "the backup of {time} has vanished from {}, leaving {}",
+                lost.destination,
+                describe(newest)
+            )
+        })
     }
 
     fn not_found(&self, volume: &str, name: &str) -> Rejection {

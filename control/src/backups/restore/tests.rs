@@ -209,3 +209,33 @@ fn a_restore_falls_back_only_to_the_same_run() {
     let catalog = Catalog { snapshots: snapshots.to_vec(), errors: Vec::new() };
     assert_eq!(catalog.copies_elsewhere(&snapshots[0]), snapshots[2..]);
 }
+
+#[test]
+fn latest_is_rejected_if_the_newest_backup_has_vanished() {
+    let mut testbed = Testbed::new();
+    testbed.upgrade();
+    let stored = vec![crate::model::StoredSnapshot {
+        destination: "a".into(),
+        id: "new".into(),
+        ..Default::default()
+    }];
+    set_policy(
+        &mut testbed,
+        "data",
+        Some(BackupResult { started_at: WallTime(2), stored, ..BackupResult::default() }),
+    );
+    let (state, cluster) = (&testbed.state, testbed.state.cluster().expect("a cluster").id.to_string());
+    let old = SnapshotInfo { id: "old".into(), time: WallTime(1), cluster, ..SnapshotInfo::default() };
+    let listing = |destination: &str| Catalog {
+        snapshots: vec![(destination.into(), old.clone())],
+        errors: Vec::new(),
+    };
+    for choose in [Catalog::choose, Catalog::choose_to_verify] {
+        assert!(
+            choose(&listing("a"), state, "data", "latest")
+                .is_err_and(|it| it.to_string().contains("vanished"))
+        );
+        assert!(choose(&listing("a"), state, "data", "old").is_ok());
+        assert!(choose(&listing("b"), state, "data", "latest").is_ok());
+    }
+}
