@@ -59,6 +59,13 @@ impl OccupiedRanges {
         find(&[self.taken.as_slice(), &self.routes].concat()).or_else(|| find(&self.taken))
     }
 
+    /// The subnet for the default network of a namespace: up to a /20, if the pools hold 64 of that size.
+    pub(crate) fn for_namespace(&self, settings: &Settings) -> Option<Subnet> {
+        let smallest = settings.address_pool_prefix;
+        let widest = settings.address_pools.iter().map(|pool| pool.prefix_len()).min()?;
+        self.find_free_subnet(&settings.address_pools, (widest + 6).max(20).min(smallest)..=smallest)
+    }
+
     /// The subnet for a default network: the largest possible block.
     pub(crate) fn for_default_network(&self, settings: &Settings) -> Option<Subnet> {
         let smallest = settings.address_pool_prefix;
@@ -104,8 +111,8 @@ pub(crate) const REPLACE_DEFAULT_HINT: &str = "move its services to another netw
 
 /// Returns advice on how to change a network's subnet.
 pub(crate) fn subnet_change_hint(network: &Network) -> String {
-    match network.name == DEFAULT_NETWORK {
-        true => REPLACE_DEFAULT_HINT.into(),
+    match network.is_default() {
+        true => REPLACE_DEFAULT_HINT.replace(DEFAULT_NETWORK, &network.name),
         false => "remove the network and create it again, with --subnet or after `rswarm update --default-addr-pool CIDR`".into(),
     }
 }

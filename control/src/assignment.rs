@@ -10,7 +10,7 @@ use crate::ids::{NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 use crate::images;
 use crate::model::{
     ContentKind, Desired, GatewaySettings, Health, HttpReference, Network, Observed, ResourceClaims, Slot,
-    Task, TaskSpec,
+    Task, TaskSpec, sibling,
 };
 use crate::state::State;
 use crate::template::Placeholders;
@@ -35,6 +35,8 @@ pub struct Assignment {
     pub route_files: RouteFiles,
     /// The settings of the node's gateway.
     pub gateway: GatewaySettings,
+    /// Whether services with the viewer role see no environment values.
+    pub strict_env: bool,
     /// The volumes that the node has, receives, or is asked to mount, by name.
     pub volumes: BTreeMap<String, AssignedVolume>,
 }
@@ -208,6 +210,7 @@ pub struct AssignmentDelta {
     pub removed_certificates: Vec<PayloadId>,
     pub route_files: Option<RouteFiles>,
     pub gateway: Option<GatewaySettings>,
+    pub strict_env: Option<bool>,
     pub volumes: Vec<AssignedVolume>,
     pub removed_volumes: Vec<String>,
 }
@@ -238,8 +241,8 @@ impl Assignment {
         let serves_http = state.node(node).is_some_and(|node| has_gateway(node));
         let route_files = if serves_http { RouteFiles::from_state(state) } else { RouteFiles::default() };
         let of_tasks = tasks.iter().filter(|task| task.is_live()).flat_map(needed);
-        let volumes = volumes::assigned_volumes(state, node, |image| {
-            credentials.get(images::registry_host(image)).copied()
+        let volumes = volumes::assigned_volumes(state, node, |volume, image| {
+            credentials.get(sibling(volume, images::registry_host(image)).as_str()).copied()
         });
         let moves = volumes.values().filter_map(|volume| volume.active_move.as_ref());
         let of_moves =
@@ -273,6 +276,7 @@ impl Assignment {
             removed_certificates: self.certificate_ids.difference(&certificates).copied().collect(),
             route_files: Some(route_files).filter(|files| *files != self.route_files),
             gateway: gateway_settings(state).filter(|settings| **settings != self.gateway).cloned(),
+            strict_env: Some(has_strict_env(state)).filter(|is_strict| *is_strict != self.strict_env),
             removed_volumes: self
                 .volumes
                 .keys()
@@ -304,6 +308,7 @@ impl Assignment {
             self.certificate_ids.remove(&id);
         }
         self.certificate_ids.extend(difference.certificates);
+        self.strict_env = difference.strict_env.unwrap_or(self.strict_env);
         if let Some(files) = difference.route_files {
             self.route_files = files;
         }
@@ -317,6 +322,11 @@ impl Assignment {
         self.tasks.extend(difference.tasks.into_iter().map(|task| (task.id, task)));
         self.networks.extend(difference.networks.into_iter().map(|network| (network.id, network)));
     }
+}
+
+/// Whether services with the viewer role see no environment values.
+pub fn has_strict_env(state: &State) -> bool {
+    state.cluster().is_some_and(|cluster| cluster.settings.access.strict_env)
 }
 
 pub(crate) fn gateway_settings(state: &State) -> Option<&GatewaySettings> {
@@ -338,7 +348,7 @@ fn gateway_certificates(state: &State, node: NodeId) -> BTreeSet<PayloadId> {
     secrets.map(|content| content.current_version().1.payload).collect()
 }
 
-/// The credentials for registries, by the registry's host.
+/// The credentials for registries, by their namespace and the registry's host.
 fn registry_credentials(state: &State) -> BTreeMap<&str, PayloadId> {
     let all = state.contents_by_kind(ContentKind::Credential);
     all.map(|content| (content.name.as_str(), content.current_version().1.payload)).collect()
@@ -350,7 +360,7 @@ fn pull_credential(credentials: &BTreeMap<&str, PayloadId>, task: &Task) -> Opti
         return None;
     }
     let image = &task.spec.containers.first()?.image;
-    credentials.get(images::registry_host(image)).copied()
+    credentials.get(sibling(&task.service_name, images::registry_host(image)).as_str()).copied()
 }
 
 impl AssignmentDelta {

@@ -23,7 +23,7 @@
 //! the level.
 
 use crate::field::{BASE_LEVEL, Field};
-use crate::model::{Description, Node, ServiceSpec, TaskSpec};
+use crate::model::{DEFAULT_NAMESPACE, Description, Node, ServiceSpec, TaskSpec, namespace_of};
 
 /// The level that every daemon supports.
 pub const OLDEST: u32 = BASE_LEVEL;
@@ -87,8 +87,12 @@ pub const COMPOSE: u32 = 7;
 pub const HTTP_OPTIONS: u32 = 7;
 /// The level from which reason codes are stored. Below it, they are [derived from messages](crate::model::legacy).
 pub const REASON_CODES: u32 = 7;
+/// The level from which nodes can run the tasks of other namespaces than `default`.
+pub const QUALIFIED_NAMES: u32 = 7;
 /// Cron jobs.
 pub const CRON_JOBS: u32 = 7;
+/// Namespaces, quotas and admission policies.
+pub const NAMESPACES: u32 = 7;
 
 /// The lowest level at which a daemon supports everything in a task's spec. An older daemon would silently ignore
 /// parts of the spec.
@@ -100,6 +104,11 @@ pub fn required_by_task(spec: &TaskSpec) -> u32 {
 pub(crate) fn node_supports(node: &Node, spec: &TaskSpec) -> bool {
     let its = reported_by_node(&node.description);
     its >= LATEST || its >= required_by_task(spec)
+}
+
+/// Whether a node supports the namespace of the service with this name.
+pub(crate) fn node_supports_name(node: &Node, service: &str) -> bool {
+    reported_by_node(&node.description) >= QUALIFIED_NAMES || namespace_of(service) == DEFAULT_NAMESPACE
 }
 
 /// The level from which managers can store the whole spec.

@@ -1,10 +1,14 @@
-//! Finds objects by id, id prefix or name.
+//! Finds objects by id, id prefix or name. `shop/ID` matches only within that namespace, and a bare id in any.
 
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
-use crate::model::{Content, ContentKind, CronJob, Network, Node, Observed, Service, Task};
+use crate::model::{
+    Content, ContentKind, CronJob, Network, Node, Observed, QualifiedName, Service, Task, local_name,
+    namespace_of, same_namespace, sibling,
+};
 use crate::rejection::Rejection;
-use crate::spelling::typo_hint;
+use crate::spelling::{closest_word, typo_hint};
 use crate::state::State;
+use std::ops::Deref;
 use std::sync::Arc;
 
 /// A reference to a task, service or node.
@@ -24,7 +28,7 @@ const CRON_HINT: &str = "; it is a cron job, so use `rswarm cron`";
 pub fn find_service(state: &State, text: &str) -> Result<Arc<Service>, Rejection> {
     let all = state.services().map(|s| (s.id.to_string(), s.spec.name.clone(), s));
     // The name of a cron job must not select a service whose ID happens to begin with it.
-    if state.cron_job(text).is_some() {
+    if state.cron_job(QualifiedName::normalize(text)).is_some() {
         return Err(Rejection::NotFound(format!("no such service: {text}{CRON_HINT}")));
     }
     find("service", text, all.collect())
@@ -32,20 +36,35 @@ pub fn find_service(state: &State, text: &str) -> Result<Arc<Service>, Rejection
 
 /// The cron job with this name.
 pub fn find_cron_job(state: &State, name: &str) -> Result<Arc<CronJob>, Rejection> {
+    let name = QualifiedName::normalize(name);
     state.cron_job(name).cloned().ok_or_else(|| {
-        let hint = typo_hint(name, state.cron_jobs().map(|job| job.name.as_str()));
+        let hint = name_hint(name, state.cron_jobs().map(|job| job.name.as_str()));
         Rejection::NotFound(format!("no such cron job: {}{hint}", name.escape_debug()))
     })
 }
 
 /// The network that `text` names.
 pub fn find_network(state: &State, text: &str) -> Result<Arc<Network>, Rejection> {
-    find("network", text, state.networks().map(|n| (n.id.to_string(), n.name.clone(), n)).collect())
+    find_network_among(state.networks(), text)
 }
 
 /// As [`find_network`], among `networks`.
 pub(crate) fn find_network_id(networks: &[&Network], text: &str) -> Result<NetworkId, Rejection> {
-    find("network", text, networks.iter().map(|n| (n.id.to_string(), n.name.clone(), &n.id)).collect())
+    find_network_among(networks.iter(), text).map(|network| network.id)
+}
+
+fn find_network_among<'a, N: Clone + Deref<Target = Network> + 'a>(
+    networks: impl Iterator<Item = &'a N>,
+    text: &str,
+) -> Result<N, Rejection> {
+    let all = networks.map(|n| (n.id.to_string(), n.name.clone(), n)).collect();
+    find_described(
+        "network",
+        text,
+        all,
+        |id, _| id.to_owned(),
+        |network, namespace| network.is_usable_by(namespace),
+    )
 }
 
 /// The secret, config or credential that `text` names.
@@ -65,7 +84,7 @@ pub fn find_node(state: &State, text: &str) -> Result<Arc<Node>, Rejection> {
         format!("{} is {status} at {}", node.id, node.addr)
     };
     let all = state.nodes().map(|n| (n.id.to_string(), n.hostname.clone(), n));
-    find_described("node", text, all.collect(), |_, node| describe(node))
+    find_described("node", text, all.collect(), |_, node| describe(node), |_, _| false)
 }
 
 /// The task that `text` names. `web.1` is the newest live task of that slot, or else the newest task.
@@ -92,7 +111,7 @@ pub fn find_started_task(state: &State, text: &str) -> Result<Arc<Task>, Rejecti
 
 /// Finds a task by name. Prefers a task for which `fits` is true, then a live task, then the newest.
 fn find_task_preferring(state: &State, text: &str, fits: fn(&Task) -> bool) -> Result<Arc<Task>, Rejection> {
-    let named = state.tasks().filter(|task| task.name() == text);
+    let named = state.tasks().filter(|task| task.name() == QualifiedName::normalize(text));
     let named = named.max_by_key(|task| (fits(task), task.is_live(), task.meta.number));
     match named {
         Some(task) => Ok(task.clone()),
@@ -147,7 +166,7 @@ impl TaskSelection {
 /// over a task.
 pub fn find_any(state: &State, text: &str, kind: &str) -> Result<ObjectRef, Rejection> {
     let service = || find_service(state, text).map(|service| ObjectRef::Service(service.id));
-    let node = || find_node(state, text).map(|node| ObjectRef::Node(node.id));
+    let node = || find_node(state, local_name(text)).map(|node| ObjectRef::Node(node.id));
     let task = || find_task(state, text).map(|task| ObjectRef::Task(task.id));
     match kind {
         "service" => return service(),
@@ -167,8 +186,8 @@ pub fn find_any(state: &State, text: &str, kind: &str) -> Result<ObjectRef, Reje
     let task_names: Vec<String> = state.tasks().map(|task| task.name()).collect();
     let hints = [
         service_hint(state, text),
-        typo_hint(text, state.nodes().map(|node| node.hostname.as_str())),
-        typo_hint(text, task_names.iter().map(String::as_str)),
+        typo_hint(local_name(text), state.nodes().map(|node| node.hostname.as_str())),
+        name_hint(text, task_names.iter().map(String::as_str)),
     ];
     let hint = hints.into_iter().find(|hint| !hint.is_empty()).unwrap_or_default();
     Err(Rejection::NotFound(format!("no such task, service or node: {text}{hint}")))
@@ -183,12 +202,19 @@ fn service_hint(state: &State, text: &str) -> String {
     if state.cron_job(text).is_some() {
         return CRON_HINT.into();
     }
-    typo_hint(text, state.services().map(|service| service.spec.name.as_str()))
+    name_hint(text, state.services().map(|service| service.spec.name.as_str()))
+}
+
+/// Suggests a similar name from the namespace of `name`.
+pub(crate) fn name_hint<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+    let known = known.into_iter().filter(|known| same_namespace(name, known)).map(local_name);
+    closest_word(local_name(name), known)
+        .map_or(String::new(), |local| format!("; did you mean `{}`?", sibling(name, local)))
 }
 
 /// A full id takes precedence over a name, and a name over an id prefix.
 fn find<T: Clone>(kind: &str, text: &str, all: Vec<(String, String, &T)>) -> Result<T, Rejection> {
-    find_described(kind, text, all, |id, _| id.to_owned())
+    find_described(kind, text, all, |id, _| id.to_owned(), |_, _| false)
 }
 
 /// Like [`find`]; `describe` helps the user to choose among several matches.
@@ -197,16 +223,24 @@ fn find_described<T: Clone>(
     text: &str,
     all: Vec<(String, String, &T)>,
     describe: impl Fn(&str, &T) -> String,
+    is_shared_with: impl Fn(&T, &str) -> bool,
 ) -> Result<T, Rejection> {
-    if text.is_empty() {
+    let QualifiedName { namespace, local } = QualifiedName::parse(text);
+    if local.is_empty() {
         return Err(Rejection::Invalid(format!("no {kind} specified; provide its name, id or id prefix")));
     }
-    if let Some((_, _, object)) = all.iter().find(|(id, _, _)| id == text) {
+    let in_scope = || {
+        all.iter().filter(|(_, name, object)| {
+            local == text || namespace_of(name) == namespace || is_shared_with(object, namespace)
+        })
+    };
+    if let Some((_, _, object)) = in_scope().find(|(id, _, _)| id == local) {
         return Ok(T::clone(object));
     }
     for matches in [
         all.iter().filter(|(_, name, _)| name == text).collect::<Vec<_>>(),
-        all.iter().filter(|(id, _, _)| id.starts_with(text)).collect(),
+        all.iter().filter(|(_, name, _)| name == QualifiedName::normalize(text)).collect(),
+        in_scope().filter(|(id, _, _)| id.starts_with(local)).collect(),
     ] {
         match matches.as_slice() {
             [] => {}
@@ -222,7 +256,8 @@ fn find_described<T: Clone>(
             }
         }
     }
-    let hint = typo_hint(text, all.iter().map(|(_, name, _)| name.as_str()));
+    let text = QualifiedName::normalize(text);
+    let hint = name_hint(text, all.iter().map(|(_, name, _)| name.as_str()));
     Err(Rejection::NotFound(format!("no such {kind}: {text}{hint}")))
 }
 

@@ -10,13 +10,18 @@ pub fn sanitize_for_display(text: &str) -> String {
 
 /// `; did you mean …?` if the word looks like a typo of one of the known words, otherwise an empty string.
 pub fn typo_hint<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+    closest_word(word, known).map_or(String::new(), |known| format!("; did you mean `{known}`?"))
+}
+
+/// The known word that `word` looks like a typo of.
+pub(crate) fn closest_word<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     if word.len() > WORD_MAX {
-        return String::new();
+        return None;
     }
     let known = known.into_iter().filter(|known| known.len() <= WORD_MAX);
     let near = known.map(|known| (edit_distance(word, known), known)).min();
     let near = near.filter(|(edits, _)| *edits <= 1 + word.chars().count() / 3);
-    near.map_or(String::new(), |(_, known)| format!("; did you mean `{known}`?"))
+    near.map(|(_, known)| known)
 }
 
 /// The Levenshtein distance between two words.

@@ -77,6 +77,11 @@ pub(crate) fn check_network_policies(state: &State) -> Result<(), Rejection> {
     require_on_all_nodes(state, level::NETWORK_POLICY, "enforce network policies")
 }
 
+/// Checks that the DNS servers of all nodes keep the names of namespaces apart.
+pub(crate) fn check_shared_networks(state: &State) -> Result<(), Rejection> {
+    require_on_all_nodes(state, level::QUALIFIED_NAMES, "support shared networks")
+}
+
 /// Checks that managers can store a rotation of the root certificate, and that all nodes follow it.
 pub(crate) fn check_ca_rotation(state: &State) -> Result<(), Rejection> {
     has_level(state, level::CA_ROTATION)?;

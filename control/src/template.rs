@@ -1,7 +1,7 @@
 //! Placeholders in a service's spec that depend on the task and its node: `{{.Task.Slot}}` and others.
 
 use crate::ids::{ServiceId, TaskId};
-use crate::model::{Service, Slot, Task};
+use crate::model::{Service, Slot, Task, local_name};
 
 /// Whether `text` has a different value for each of a service's tasks.
 pub(crate) fn is_per_task(text: &str) -> bool {
@@ -76,11 +76,11 @@ impl<'a> Placeholders<'a> {
     pub fn lookup(&self, key: &str) -> Option<String> {
         Some(match key {
             ".Service.ID" => self.service.to_string(),
-            ".Service.Name" => self.service_name.to_owned(),
+            ".Service.Name" => local_name(self.service_name).to_owned(),
             ".Node.ID" => self.node_id.to_owned(),
             ".Node.Hostname" => self.hostname.to_owned(),
             ".Task.ID" => self.task.to_string(),
-            ".Task.Name" => format!("{}.{}.{}", self.service_name, self.slot, self.task),
+            ".Task.Name" => format!("{}.{}.{}", local_name(self.service_name), self.slot, self.task),
             ".Task.Slot" => self.slot.to_string(),
             _ => return None,
         })

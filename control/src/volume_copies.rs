@@ -4,7 +4,7 @@
 //! it is set aside as a stale copy.
 
 use crate::ids::{NodeId, PayloadId};
-use crate::model::{CopyLocation, VolumeCopy, VolumeOrigin};
+use crate::model::{CopyLocation, VolumeCopy, VolumeOrigin, local_name};
 
 /// The start of the names of the objects that `volume backup verify` creates.
 pub const VERIFICATION_PREFIX: &str = "rswarm-verify-";
@@ -67,6 +67,8 @@ pub struct MoveImage {
     pub image: String,
     /// Its digest, if it is resolved.
     pub digest: Option<String>,
+    /// As in the container's spec.
+    pub uses_private_images: bool,
     /// The credentials for its registry.
     pub registry_credential: Option<PayloadId>,
 }
@@ -185,7 +187,7 @@ pub fn active_copy(copies: &[VolumeCopy]) -> Option<&VolumeCopy> {
 /// Whether this is the name of the service or the network of a backup verification.
 pub fn is_verification(name: &str) -> bool {
     let is_id = |id: &str| id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-    name.strip_prefix(VERIFICATION_PREFIX).is_some_and(is_id)
+    local_name(name).strip_prefix(VERIFICATION_PREFIX).is_some_and(is_id)
 }
 
 /// The backup verification that a scratch volume belongs to, and is deleted with.

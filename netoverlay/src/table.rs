@@ -98,6 +98,8 @@ pub struct Network {
     pub internal: bool,
     /// Whether its tasks accept only the connections that their services allow.
     pub isolated: bool,
+    /// Whether several namespaces use the network. Names of services and networks begin with theirs: `shop/web`.
+    pub shared: bool,
 }
 
 impl Network {
@@ -106,7 +108,17 @@ impl Network {
     pub fn new(id: NetworkId, subnet: impl Into<Ipv4Addr>, prefix: u8) -> Self {
         let subnet = subnet.into();
         let gateway = (u32::from(subnet) | 1).into();
-        Self { id, name: String::new(), subnet, prefix, gateway, mtu: 1400, internal: false, isolated: false }
+        Self {
+            id,
+            name: String::new(),
+            subnet,
+            prefix,
+            gateway,
+            mtu: 1400,
+            internal: false,
+            isolated: false,
+            shared: false,
+        }
     }
 
     /// Whether `address` lies in the subnet.

@@ -6,6 +6,7 @@ pub mod doctor;
 pub mod inspect;
 pub mod ls;
 pub mod rm;
+pub mod share;
 pub mod update;
 
 group! {
@@ -19,6 +20,8 @@ group! {
         Inspect(inspect::Inspect),
         #[command(visible_alias = "remove")]
         Rm(rm::Rm),
+        Share(share::Share),
+        Unshare(share::Unshare),
         Update(update::Update),
     }
 }

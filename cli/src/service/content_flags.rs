@@ -2,7 +2,7 @@
 
 use super::removals::removal_warnings;
 use rswarm_control::PayloadId;
-use rswarm_control::model::{ContainerSpec, ContentFile, ContentKind, OnChange, RuntimeOptions};
+use rswarm_control::model::{ContainerSpec, ContentFile, ContentKind, OnChange, RuntimeOptions, local_name};
 use rswarm_formats::short::parse_content_file;
 use std::fmt::Write as _;
 
@@ -81,7 +81,7 @@ fn update_files(
 
 /// Whether a file comes from the secret or config with this name or ID.
 fn is_from_source(file: &ContentFile, name: &str) -> bool {
-    file.name == name || file.content.to_string() == name
+    local_name(&file.name) == name || file.name == name || file.content.to_string() == name
 }
 
 /// Writes a container's secrets and configs for `--pretty`, as Docker does.

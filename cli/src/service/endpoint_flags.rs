@@ -6,7 +6,9 @@ use crate::Failure;
 use clap::ValueEnum;
 use rswarm_client::{Client, lists};
 use rswarm_control::admission::{Joined, NetworkRef, Rejection};
-use rswarm_control::model::{EndpointMode, EndpointSpec, PortSpec, ServiceSpec};
+use rswarm_control::model::{
+    DEFAULT_NAMESPACE, EndpointMode, EndpointSpec, PortSpec, ServiceSpec, namespace_of, qualify,
+};
 use rswarm_formats::short::{port, port_range};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -93,7 +95,11 @@ impl NetworkArg {
             return Ok(Vec::new());
         }
         let networks = lists::networks(client).await?;
-        Self::apply(joined, left, spec, |name| NetworkRef::find(networks.values(), name))
+        let namespace = namespace_of(&spec.name).to_owned();
+        Self::apply(joined, left, spec, |name| match namespace.as_str() {
+            DEFAULT_NAMESPACE => NetworkRef::find(networks.values(), name),
+            namespace => NetworkRef::find(networks.values(), &qualify(namespace, name)),
+        })
     }
 
     fn apply(

@@ -14,7 +14,7 @@ use super::wait;
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_client::{Client, decode_one};
-use rswarm_control::model::{Allow, Constraint, Mount, Service, ServiceSpec};
+use rswarm_control::model::{Allow, Constraint, Mount, Service, ServiceSpec, sibling};
 use rswarm_formats::short::{self, mount};
 use rswarm_proto::v1::planned_request::What;
 use std::io::Write as _;
@@ -159,6 +159,7 @@ impl SpecChanges {
         }
         let task = Arc::make_mut(&mut spec.task);
         task.addresses.retain(|network, _| task.networks.contains(network));
+        spec.remove_defaults();
         absent.extend(self.removal_warnings(spec));
         self.apply(spec)?;
         cx.print_warnings(&absent)?;
@@ -216,12 +217,16 @@ impl SpecChanges {
         }
 
         let allow = &mut spec.endpoint.allow;
-        for named in &self.allow_from_rm {
+        let mut removed = self.allow_from_rm;
+        for named in &mut removed {
+            if !named.from.contains('/') {
+                named.from = sibling(&spec.name, &named.from);
+            }
             if !allow.contains(named) {
                 return Err(Failure::general(format!("--allow-from-rm: {named} is not in the allow list")));
             }
         }
-        update_list(allow, &self.allow_from_rm, self.allow_from_add);
+        update_list(allow, &removed, self.allow_from_add);
 
         let task = Arc::make_mut(&mut spec.task);
         update_list(&mut task.placement.constraints, &self.constraint_rm, self.constraint_add);

@@ -3,7 +3,7 @@
 use super::build::{BuildPolicy, ProjectBuilds};
 use super::config::validate;
 use super::deployed::DeployedState;
-use super::project::no_such_service;
+use super::project::{no_such_service, reject_namespace_prefix};
 use super::request::{DeployMode, ResolveImage, check_external, request};
 use super::source::{FileOptions, ProjectSource};
 use super::upload::{ConflictAction, Uploader};
@@ -69,6 +69,7 @@ impl Deploy {
             Some(name) => name,
             None => source.name(cx)?,
         };
+        reject_namespace_prefix(&name)?;
         let mode = DeployMode { prune: self.prune, ..DeployMode::default() };
         deploy(cx, source, &name, mode, BuildPolicy::NeedsFlag, &self.options).await
     }

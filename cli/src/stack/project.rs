@@ -1,6 +1,7 @@
 //! Finds a project's name and Compose files, following Docker Compose's rules.
 
 use crate::Failure;
+use rswarm_control::model::QualifiedName;
 use rswarm_control::spelling::{sanitize_for_display, typo_hint};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -53,6 +54,7 @@ pub fn normalize_name(name: &str) -> String {
 
 /// Validates a user-provided project name.
 pub fn validate_name(name: &str) -> Result<&str, Failure> {
+    reject_namespace_prefix(name)?;
     let normal = normalize_name(name);
     if !name.is_empty() && normal == name {
         return Ok(name);
@@ -64,6 +66,20 @@ pub fn validate_name(name: &str) -> Result<&str, Failure> {
     );
     let failure = Failure::usage_error(why);
     Err(if normal.is_empty() { failure } else { failure.with_help(format!("try `{normal}`")) })
+}
+
+/// Rejects `shop/app` as the name for a project's files, because labels, images and uploads derive from it.
+pub fn reject_namespace_prefix(name: &str) -> Result<(), Failure> {
+    let QualifiedName { namespace, local } = QualifiedName::parse(name);
+    if local == name {
+        return Ok(());
+    }
+    let failure = Failure::usage_error(format!(
+        "invalid project name `{}`: it cannot contain `/`",
+        sanitize_for_display(name)
+    ));
+    Err(failure
+        .with_help(format!("use the name `{}` with --namespace {namespace}", sanitize_for_display(local))))
 }
 
 /// The error for a service that is not among a project's `known` services. All names are full cluster names.

@@ -4,7 +4,7 @@ use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::Result;
 use pb::remove_set_volumes_response::{Kept, Removed};
 use rswarm_client::Client;
-use rswarm_control::model::{Mount, STACK_LABEL};
+use rswarm_control::model::{Mount, STACK_LABEL, local_name};
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
@@ -39,7 +39,7 @@ pub async fn list_stack_volumes(client: &mut Client, set: &pb::SetSummary) -> Re
 fn owned_volume_name<'a>(mount: &'a Mount, stack: &str) -> Option<&'a str> {
     match mount {
         Mount::Volume { source, spec, .. } => {
-            spec.labels.get(STACK_LABEL).filter(|of| *of == stack).map(|_| source.as_str())
+            spec.labels.get(STACK_LABEL).filter(|of| *of == local_name(stack)).map(|_| source.as_str())
         }
         Mount::Bind { .. } | Mount::Tmpfs { .. } => None,
     }

@@ -158,6 +158,8 @@ pub fn sample_network() -> Network {
         isolated: false,
         declaration: None,
         ip_range: None,
+        offered_to: Default::default(),
+        shared_with: Default::default(),
     }
 }
 

@@ -7,11 +7,11 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
-use rswarm_control::model::VolumeSpec;
+use rswarm_control::model::{VolumeSpec, local_name, qualify};
 
 use super::{
     DATA_DIR, Error, RECORD_FILE, Result, VolumePin, VolumeRecord, VolumeStore, backing_file_system, copy,
-    io_context, is_generated_volume_name, list_file_names,
+    io_context, is_generated_volume_name, list_volume_names,
 };
 use crate::disk::write_atomically;
 use crate::image::Digest;
@@ -54,12 +54,13 @@ impl VolumeStore {
     /// [`Error::Options`], or an I/O error, after which no part of the volume is left.
     pub fn prepare_anonymous(
         self: &Arc<Self>,
+        namespace: &str,
         spec: &VolumeSpec,
         (container, target): (&str, &str),
         image: Option<&[PathBuf]>,
         now_ms: u64,
     ) -> Result<(String, PathBuf, VolumePin)> {
-        let name = name(container, target);
+        let name = qualify(namespace, &name(container, target));
         let is_external = backing_file_system(&name, spec)?.is_some();
         let hold = {
             let _changing = self.lock_changes();
@@ -107,13 +108,13 @@ impl VolumeStore {
     ) -> Result<()> {
         let beginning = container.map(volume_name_prefix).unwrap_or_default();
         let is_anonymous = |name: &String| {
-            let may_be = is_generated_volume_name(name) && name.starts_with(&beginning);
+            let may_be = is_generated_volume_name(name) && local_name(name).starts_with(&beginning);
             may_be && matches!(self.record(name), Ok(Some(VolumeRecord { anonymous: true, .. })))
         };
         let mut removed = Vec::new();
         {
             let _changing = self.lock_changes();
-            let mut found = io_context("*", "list the volumes", list_file_names(&self.directory))?;
+            let mut found = io_context("*", "list the volumes", list_volume_names(&self.directory))?;
             found.retain(is_anonymous);
             if found.is_empty() {
                 return Ok(());
@@ -160,7 +161,9 @@ mod tests {
         let (files, mounts) = (directory.path().join("volumes"), directory.path().join("mounts"));
         let volumes = Arc::new(VolumeStore::open(files, mounts).unwrap());
         let ready = |container, target| {
-            volumes.prepare_anonymous(&VolumeSpec::default(), (container, target), None, 0).unwrap()
+            volumes
+                .prepare_anonymous("default", &VolumeSpec::default(), (container, target), None, 0)
+                .unwrap()
         };
         let (one, path, hold) = ready("c1", "/data");
         fs::write(path.join("file"), "").unwrap();

@@ -3,10 +3,11 @@
 
 use super::{
     DATA_DIR, Error, RECORD_FILE, Result, VolumeRecord, VolumeStore, check, io_context, list_file_names,
+    list_volume_names,
 };
 use crate::disk::write_atomically;
 use crate::host_path::MountTable;
-use rswarm_control::model::{CopyLocation, Labels, MoveStage, VolumeCopy};
+use rswarm_control::model::{CopyLocation, Labels, MoveStage, VolumeCopy, file_name_of};
 use rswarm_control::volume_copies::CopyStep;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -27,7 +28,7 @@ impl VolumeStore {
             all.extend(io_context(
                 "*",
                 "list the volumes",
-                list_file_names(&self.directory.join(directory)),
+                list_volume_names(&self.directory.join(directory)),
             )?);
         }
         let (mut found, mounts) = (BTreeMap::new(), MountTable::read());
@@ -58,11 +59,15 @@ impl VolumeStore {
     pub fn copy_path(&self, name: &str, location: CopyLocation, generation: u64) -> PathBuf {
         match location {
             CopyLocation::Active => self.path(name),
-            CopyLocation::Stale => self.directory.join(STALE_DIR).join(name).join(generation.to_string()),
-            CopyLocation::Incoming => {
-                self.directory.join(INCOMING_DIR).join(name).join(generation.to_string())
+            CopyLocation::Stale => {
+                self.directory.join(STALE_DIR).join(file_name_of(name)).join(generation.to_string())
             }
-            CopyLocation::Removed => self.directory.join(REMOVED_DIR).join(name).join(generation.to_string()),
+            CopyLocation::Incoming => {
+                self.directory.join(INCOMING_DIR).join(file_name_of(name)).join(generation.to_string())
+            }
+            CopyLocation::Removed => {
+                self.directory.join(REMOVED_DIR).join(file_name_of(name)).join(generation.to_string())
+            }
         }
     }
 
@@ -132,7 +137,7 @@ impl VolumeStore {
         }
         for directory in [STALE_DIR, INCOMING_DIR, REMOVED_DIR] {
             // Removing the directory fails harmlessly while it holds other copies.
-            let _ = fs::remove_dir(self.directory.join(directory).join(name));
+            let _ = fs::remove_dir(self.directory.join(directory).join(file_name_of(name)));
         }
         self.retained_changed.send_replace(());
         drop(changing);
@@ -196,7 +201,7 @@ impl VolumeStore {
     /// The directory that receives an import. With `resumes`, files from an interrupted import are kept.
     pub fn begin_import(&self, name: &str, resumes: bool) -> Result<PathBuf> {
         check(name)?;
-        let path = self.directory.join(IMPORT_DIR).join(name).join(DATA_DIR);
+        let path = self.directory.join(IMPORT_DIR).join(file_name_of(name)).join(DATA_DIR);
         if !resumes && path.exists() {
             io_context(name, "remove an earlier import", fs::remove_dir_all(&path))?;
         }
@@ -205,7 +210,13 @@ impl VolumeStore {
 
     /// Promotes an import to the active copy, or to a stale one. Returns its generation.
     pub fn finish_import(&self, name: &str, as_stale: bool, is_archive: bool, now_ms: u64) -> Result<u64> {
-        self.store_import(name, &self.directory.join(IMPORT_DIR).join(name), as_stale, is_archive, now_ms)
+        self.store_import(
+            name,
+            &self.directory.join(IMPORT_DIR).join(file_name_of(name)),
+            as_stale,
+            is_archive,
+            now_ms,
+        )
     }
 
     pub(super) fn store_import(
@@ -309,7 +320,7 @@ impl VolumeStore {
             let entries = io_context(
                 name,
                 "list its copies",
-                list_file_names(&self.directory.join(directory).join(name)),
+                list_file_names(&self.directory.join(directory).join(file_name_of(name))),
             )?;
             for generation in entries.iter().filter_map(|entry| entry.parse().ok()) {
                 let record = || read_record(&self.copy_path(name, location, generation));

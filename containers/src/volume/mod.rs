@@ -12,6 +12,8 @@
 //! .tmp/                     unfinished or removed volumes, and the copies that backups work on
 //! ```
 //!
+//! The directory of the volume `shop/data` is `shop~data`.
+//!
 //! A volume on another file system is mounted only while a container starts, and outside of this directory.
 //! So a tool that scans or deletes this directory never touches files on other file systems.
 
@@ -30,8 +32,8 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use rswarm_control::model::is_generated_volume_name;
 use rswarm_control::model::{FileSystem, VolumeSpec, is_volume_name};
+use rswarm_control::model::{file_name_of, is_generated_volume_name, name_of_file};
 use rustix::fs::{Mode, OFlags, RenameFlags, ResolveFlags, openat2, renameat_with};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -376,7 +378,7 @@ impl VolumeStore {
             // The volume has files, even if its record is damaged.
             Err(_) => true,
         };
-        let entries = io_context("*", "list the volumes", list_file_names(&self.directory))?;
+        let entries = io_context("*", "list the volumes", list_volume_names(&self.directory))?;
         let named = entries.into_iter().filter(|name| check(name).is_ok() && !is_generated_volume_name(name));
         Ok(named.filter(is_kept).collect())
     }
@@ -393,14 +395,14 @@ impl VolumeStore {
 
     /// The mount point of a volume for a container.
     fn mount_point(&self, container: &str, name: &str) -> Result<PathBuf> {
-        let path = self.mounts.join(container).join(name);
+        let path = self.mounts.join(container).join(file_name_of(name));
         io_context(name, "create its mount point", fs::create_dir_all(&path))?;
         Ok(path)
     }
 
     /// All volumes, by name.
     pub fn list(&self) -> Result<Vec<Volume>> {
-        let entries = io_context("*", "list the volumes", list_file_names(&self.directory))?;
+        let entries = io_context("*", "list the volumes", list_volume_names(&self.directory))?;
         let volumes = entries.iter().filter(|name| check(name).is_ok());
         volumes.filter(|name| self.path(name).join(RECORD_FILE).exists()).map(|name| self.get(name)).collect()
     }
@@ -454,7 +456,7 @@ impl VolumeStore {
     /// [`Error::NotFound`], [`Error::SnapshotExists`], [`Error::Elsewhere`], or an I/O error, after
     /// which no partial copy is left.
     pub fn snapshot(self: &Arc<Self>, name: &str, snapshot: &str) -> Result<()> {
-        check(snapshot)?;
+        check(&file_name_of(snapshot))?;
         // Pin the volume and release the lock, so that the copy does not block operations on other volumes.
         let (volume, _hold) = {
             let _changing = self.lock_changes();
@@ -482,7 +484,7 @@ impl VolumeStore {
     }
 
     fn snapshot_path(&self, name: &str, snapshot: &str) -> Result<PathBuf> {
-        check(snapshot)?;
+        check(&file_name_of(snapshot))?;
         let snapshots = self.get_unsealed(name)?.snapshots;
         if !snapshots.iter().any(|known| known == snapshot) {
             let has = if snapshots.is_empty() { "none".into() } else { snapshots.join(", ") };
@@ -534,7 +536,7 @@ impl VolumeStore {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.directory.join(name)
+        self.directory.join(file_name_of(name))
     }
 
     fn temp_path(&self) -> PathBuf {
@@ -641,6 +643,13 @@ impl VolumeStore {
         fs::create_dir(data)?;
         copy(&from, &copy::open_directory(data)?)
     }
+}
+
+/// The volume names that the entries of a directory stand for, sorted.
+fn list_volume_names(directory: &Path) -> io::Result<Vec<String>> {
+    let mut names: Vec<String> = list_file_names(directory)?.iter().map(|file| name_of_file(file)).collect();
+    names.sort();
+    Ok(names)
 }
 
 /// The names in a directory that are valid UTF-8; none if the directory does not exist.

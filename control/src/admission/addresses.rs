@@ -2,7 +2,7 @@
 
 use super::Rejection;
 use super::validate::invalid;
-use crate::model::{ServiceSpec, UpdateOrder};
+use crate::model::{ServiceSpec, UpdateOrder, describe_for};
 use crate::state::State;
 
 /// Checks the spec on its own: a static address can belong to only one task at a time.
@@ -37,10 +37,8 @@ pub(super) fn check(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> 
         }
         let mut others = state.services().filter(|other| other.spec.name != spec.name);
         if let Some(other) = others.find(|other| other.spec.task.addresses.get(id) == Some(address)) {
-            let other = &other.spec.name;
-            return Err(Rejection::FailedPrecondition(format!(
-                "address {address} belongs to service {other}"
-            )));
+            let other = describe_for(&spec.name, "service", &other.spec.name);
+            return Err(Rejection::FailedPrecondition(format!("address {address} belongs to {other}")));
         }
     }
     Ok(())

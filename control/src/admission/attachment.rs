@@ -4,10 +4,11 @@
 //! that a single-service request cannot express by network name: aliases, static addresses and networks to leave.
 
 use super::Rejection;
+use super::references::scoped;
 use super::validate::invalid;
 use crate::ids::NetworkId;
 use crate::lookup::find_network_id;
-use crate::model::{HOST_NETWORK, Joined, Network, ServiceSpec};
+use crate::model::{HOST_NETWORK, Joined, Network, QualifiedName, ServiceSpec, local_name, namespace_of};
 use crate::state::State;
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -29,7 +30,11 @@ impl NetworkRef {
     /// If `name` matches no network, or several.
     pub fn find<'a>(networks: impl Iterator<Item = &'a Network>, name: &str) -> Result<Self, Rejection> {
         let networks: Vec<&Network> = networks.collect();
-        if name == HOST_NETWORK && networks.iter().all(|network| network.name != name) {
+        if local_name(name) == HOST_NETWORK
+            && networks
+                .iter()
+                .all(|network| ![name, QualifiedName::normalize(name)].contains(&network.name.as_str()))
+        {
             return Ok(Self::Host);
         }
         find_network_id(&networks, name).map(Self::Overlay)
@@ -100,7 +105,7 @@ impl FromStr for NetworkRef {
 /// Attaches a service to the networks that a create or update request names.
 pub(super) fn attach_named(state: &State, names: &[String], spec: &mut ServiceSpec) -> Result<(), Rejection> {
     for name in names {
-        find(state, name)?.attach(spec, &Joined::default());
+        find(state, namespace_of(&spec.name), name)?.attach(spec, &Joined::default());
     }
     Ok(())
 }
@@ -114,7 +119,7 @@ pub(super) fn attach_declared(
 ) -> Result<(), Rejection> {
     let mut seen = BTreeSet::new();
     for joined in networks {
-        let network = find(state, &joined.network)?;
+        let network = find(state, namespace_of(&spec.name), &joined.network)?;
         network.check_aliases(joined)?;
         if network.id().is_some_and(|id| !seen.insert(id)) {
             return invalid("networks: the same network is listed twice");
@@ -124,8 +129,9 @@ pub(super) fn attach_declared(
     Ok(())
 }
 
-fn find(state: &State, name: &str) -> Result<NetworkRef, Rejection> {
-    NetworkRef::find(state.networks().map(|network| &**network), name)
+fn find(state: &State, namespace: &str, name: &str) -> Result<NetworkRef, Rejection> {
+    let usable = state.networks().map(|network| &**network).filter(|network| network.is_usable_by(namespace));
+    NetworkRef::find(usable, &scoped(namespace, name))
 }
 
 #[cfg(test)]
@@ -150,10 +156,10 @@ mod tests {
     fn a_network_is_found_by_name_id_or_id_prefix() {
         let (testbed, id) = with_network("back");
         for name in ["back", &id.to_string(), &id.to_string()[..10]] {
-            assert_eq!(find(&testbed.state, name), Ok(NetworkRef::Overlay(id)), "{name}");
+            assert_eq!(find(&testbed.state, "default", name), Ok(NetworkRef::Overlay(id)), "{name}");
         }
-        assert_eq!(find(&testbed.state, "host"), Ok(NetworkRef::Host));
-        assert!(matches!(find(&testbed.state, "missing"), Err(Rejection::NotFound(_))));
+        assert_eq!(find(&testbed.state, "default", "host"), Ok(NetworkRef::Host));
+        assert!(matches!(find(&testbed.state, "default", "missing"), Err(Rejection::NotFound(_))));
     }
 
     #[test]

@@ -2,11 +2,12 @@
 
 use super::{AdmissionResult, Rejection, RequestResult};
 use crate::backups::{self, Credentials, Destination, ParseError, repositories, runs, source};
+use crate::lookup::name_hint;
 use crate::model::{
-    BackupPolicy, BackupResult, BackupSpec, BackupVerification, Consistency, Declaration, Retention,
-    Schedule, is_volume_name,
+    BackupPolicy, BackupResult, BackupSpec, BackupVerification, Consistency, Declaration, QualifiedName,
+    Retention, Schedule, is_volume_name,
 };
-use crate::spelling::{sanitize_for_display, typo_hint};
+use crate::spelling::sanitize_for_display;
 use crate::state::{Change, State};
 use crate::time::WallTime;
 use crate::volume_use::VolumeIndex;
@@ -54,6 +55,7 @@ pub enum BackupAction {
 
 pub(super) fn change(state: &State, volume: &str, action: &BackupAction, now: WallTime) -> AdmissionResult {
     use BackupAction::*;
+    let volume = QualifiedName::normalize(volume);
     support::has_level(state, level::VOLUME_OBJECTS)?;
     let mut policy = match (action, find(state, volume)) {
         (Set(spec), _) => with_spec(state, volume, spec, None, now)?,
@@ -145,7 +147,7 @@ fn store(state: &State, policy: BackupPolicy) -> AdmissionResult {
 fn find(state: &State, volume: &str) -> Result<BackupPolicy, Rejection> {
     state.backup_policy(volume).map(|policy| BackupPolicy::clone(policy)).ok_or_else(|| {
         let names = state.backup_policies().map(|policy| policy.volume.as_str());
-        let hint = typo_hint(volume, names.filter(|name| !name.is_empty() && !volume.is_empty()));
+        let hint = name_hint(volume, names.filter(|name| !name.is_empty() && !volume.is_empty()));
         let missing = BackupPolicy { volume: sanitize_for_display(volume), ..BackupPolicy::default() };
         let (what, set) = (missing.describe(), missing.command("set"));
         Rejection::NotFound(format!(
@@ -162,6 +164,7 @@ fn with_spec(
     declaration: Option<&Declaration>,
     now: WallTime,
 ) -> Result<BackupPolicy, Rejection> {
+    let spec = &super::references::qualify_backup(volume, spec)?;
     let mut existing = find(state, volume).unwrap_or_default();
     if let (Some(new), Some(old)) = (declaration, &existing.declaration)
         && new.owner != old.owner
@@ -233,7 +236,8 @@ fn check_options(is_cluster: bool, spec: &BackupSpec) -> Result<(), &'static str
 }
 
 fn check_volume(state: &State, name: &str, spec: &BackupSpec, is_declared: bool) -> Result<(), Rejection> {
-    if name.starts_with('.') {
+    let local = QualifiedName::parse(name).local;
+    if local.starts_with('.') {
         return Err(Rejection::Invalid(format!(
             "`{}` is a path; name the volume of that relative mount, such as STACK_path.data\nhelp: `rswarm volume \
              backup ls` lists the volumes",
@@ -241,7 +245,7 @@ fn check_volume(state: &State, name: &str, spec: &BackupSpec, is_declared: bool)
         )));
     }
     if !is_volume_name(name) {
-        let why = if name.contains('/') { "is a host path" } else { "is not a volume name" };
+        let why = if local.contains('/') { "is a host path" } else { "is not a volume name" };
         let name = sanitize_for_display(name);
         return Err(Rejection::Invalid(format!("`{name}` {why}; only named volumes can be backed up")));
     }
@@ -249,7 +253,7 @@ fn check_volume(state: &State, name: &str, spec: &BackupSpec, is_declared: bool)
     source::check_supported(state, &index, name).map_err(Rejection::FailedPrecondition)?;
     let names = || index.used_volumes().chain(index.volumes_with_copies()).chain(state.volume_map().keys());
     if !is_declared && state.backup_policy(name).is_none() && !names().any(|other| other == name) {
-        let hint = typo_hint(name, names().map(String::as_str));
+        let hint = name_hint(name, names().map(String::as_str));
         return Err(Rejection::NotFound(format!(
             "no such volume: {name}{hint}\nhelp: `rswarm volume ls --cluster` lists the volumes"
         )));

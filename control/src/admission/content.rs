@@ -1,11 +1,13 @@
 //! Requests about secrets, configs and credentials.
 
-use super::{AdmissionResult, Rejection, RequestResult, http, out_of_sequence, pending, service, validate};
+use super::{
+    AdmissionResult, Rejection, RequestResult, http, out_of_sequence, pending, references, service, validate,
+};
 use crate::ids::{ContentId, PayloadId};
 use crate::lookup::find_content;
 use crate::model::{
     Content, ContentFile, ContentKind, ContentSpec, ContentVersion, HttpReference, Labels, Meta, Payload,
-    RedactedBytes, ServiceSpec,
+    RedactedBytes, ServiceSpec, local_name, namespace_of,
 };
 use crate::spelling::sanitize_for_display;
 use crate::state::{Change, State, UNREFERENCED_PAYLOAD_TTL};
@@ -19,8 +21,17 @@ const NAME_CHARS_MAX: usize = 64;
 /// Maximum length of a registry's host with its port, in characters.
 const HOST_CHARS_MAX: usize = 260;
 
-/// Adds a payload, unless an identical one already exists.
 pub(super) fn add_payload(state: &State, bytes: &RedactedBytes, now: Timestamp) -> AdmissionResult {
+    add_payload_of(state, String::new(), bytes, now)
+}
+
+/// Adds a payload, unless the same uploader has added an identical one.
+pub(super) fn add_payload_of(
+    state: &State,
+    uploader: String,
+    bytes: &RedactedBytes,
+    now: Timestamp,
+) -> AdmissionResult {
     support::check_secrets_and_configs(state)?;
     let max = ContentKind::Config.max_bytes();
     if bytes.0.len() > max {
@@ -31,21 +42,23 @@ pub(super) fn add_payload(state: &State, bytes: &RedactedBytes, now: Timestamp) 
         existing.added_at.after(UNREFERENCED_PAYLOAD_TTL / 2) > now
             || state.contents().any(|content| content.current_version().1.payload == existing.id)
     };
-    if let Some(existing) =
-        state.payloads().find(|existing| existing.bytes == *bytes && is_retained(existing))
+    if let Some(existing) = state
+        .payloads()
+        .find(|existing| existing.uploader == uploader && existing.bytes == *bytes && is_retained(existing))
     {
         return Ok((Vec::new(), RequestResult::Payload(existing.id)));
     }
     let number = state.next_number();
     let id = PayloadId::mint(state.id_seed(), number);
-    let payload = Payload { id, number, added_at: now, bytes: bytes.clone() };
+    let payload = Payload { id, number, added_at: now, bytes: bytes.clone(), uploader };
     Ok((vec![Change::AddPayload(Box::new(payload))], RequestResult::Payload(id)))
 }
 
 pub(super) fn create(state: &State, spec: &ContentSpec, now: Timestamp) -> AdmissionResult {
     support::check_secrets_and_configs(state)?;
     let ContentSpec { kind, name, labels, template, payload } = spec;
-    check_name(*kind, name)?;
+    check_name(*kind, local_name(name))?;
+    let name = &references::stored_name(state, name)?;
     validate::labels(labels.keys())?;
     if let Some(other) = state.content_by_name(*kind, name) {
         return Err(Rejection::AlreadyExists(format!("a {kind} named {name} already exists ({})", other.id)));
@@ -162,12 +175,17 @@ pub(super) fn resolve_files(state: &State, spec: &mut ServiceSpec) -> Result<(),
     }
     let containers = &mut Arc::make_mut(&mut spec.task).containers;
     for (kind, file) in containers.iter_mut().flat_map(|container| container.options.content_files_mut()) {
-        resolve_file(state, kind, file)?;
+        resolve_file(state, namespace_of(&spec.name), kind, file)?;
     }
     Ok(())
 }
 
-fn resolve_file(state: &State, kind: ContentKind, file: &mut ContentFile) -> Result<(), Rejection> {
+fn resolve_file(
+    state: &State,
+    namespace: &str,
+    kind: ContentKind,
+    file: &mut ContentFile,
+) -> Result<(), Rejection> {
     let existing = state.content(file.content).filter(|content| content.kind == kind).cloned();
     let has_version = existing.as_ref().is_some_and(|content| content.versions.contains_key(&file.version));
     // An earlier spec may reference a version that nothing else retains, or a secret or config that was removed.
@@ -177,7 +195,7 @@ fn resolve_file(state: &State, kind: ContentKind, file: &mut ContentFile) -> Res
     let content = match existing {
         Some(content) => content,
         None if file.name.is_empty() => find_content(state, kind, &file.content.to_string())?,
-        None => find_content(state, kind, &file.name)?,
+        None => find_content(state, kind, &references::scoped(namespace, &file.name))?,
     };
     let (current, _) = content.current_version();
     let number = if file.version == 0 { current } else { file.version };

@@ -6,8 +6,8 @@ use super::{
 };
 use crate::lookup::find_cron_job;
 use crate::model::{
-    CronJob, CronRun, CronRunState, CronSpec, Declaration, EndpointMode, Mode, Mount, Overlap,
-    RestartCondition, ServiceSpec,
+    CronJob, CronRun, CronRunState, CronSpec, Declaration, EndpointMode, Mode, Mount, Overlap, QualifiedName,
+    RestartCondition, ServiceSpec, local_name,
 };
 use crate::state::{Change, State};
 use crate::time::WallTime;
@@ -57,6 +57,7 @@ pub fn apply_cron_defaults(spec: &mut ServiceSpec) {
 }
 
 pub(super) fn change(state: &State, name: &str, action: &CronAction, now: WallTime) -> AdmissionResult {
+    let name = QualifiedName::normalize(name);
     let existing = find_cron_job(state, name);
     // The control loop would schedule it too, but only after the client has its response.
     let schedule_from_now = |job: CronJob| {
@@ -65,13 +66,18 @@ pub(super) fn change(state: &State, name: &str, action: &CronAction, now: WallTi
         CronJob { next: None, ..job }.advance(anchor, next, 0)
     };
     let changes = match action {
-        CronAction::Create { job, .. } | CronAction::Update { job, .. } if job.name != name => {
+        CronAction::Create { job, .. } | CronAction::Update { job, .. }
+            if QualifiedName::normalize(&job.name) != name =>
+        {
             return invalid("a cron job and the template of its runs must have the same name");
         }
         CronAction::Create { .. } if existing.is_ok() => return Err(name_taken(name)),
         CronAction::Create { spec, job, networks } => {
             let (mut changes, _) = put(state, spec, job, networks, None)?;
-            changes.push(schedule_from_now(CronJob::new(spec.clone(), ServiceSpec::clone(job))));
+            changes.push(schedule_from_now(CronJob::new(
+                spec.clone(),
+                ServiceSpec { name: name.to_owned(), ..ServiceSpec::clone(job) },
+            )));
             changes
         }
         CronAction::Update { version, spec, job, networks } => {
@@ -113,7 +119,7 @@ pub(super) fn put(
     declaration: Option<Declaration>,
 ) -> AdmissionResult {
     has_level(state, level::CRON_JOBS)?;
-    let mut job = job.clone();
+    let mut job = ServiceSpec { name: QualifiedName::normalize(&job.name).to_owned(), ..job.clone() };
     if !job.mode.is_job() {
         apply_cron_defaults(&mut job);
     }
@@ -198,8 +204,8 @@ fn run_name(state: &State, job: &CronJob, at: WallTime, manual: bool) -> Option<
         || !at.0.is_multiple_of(60_000)
         || schedule::next_after(schedule, job.created_at, at)
             .is_some_and(|next| !next.0.is_multiple_of(60_000));
-    let precise =
-        Some(named("%Y%m%d-%H%M%S")).filter(|name| needs_seconds && name.len() < SERVICE_NAME_CHARS_MAX);
+    let precise = Some(named("%Y%m%d-%H%M%S"))
+        .filter(|name| needs_seconds && local_name(name).len() < SERVICE_NAME_CHARS_MAX);
     let base = precise.unwrap_or_else(|| named("%Y%m%d-%H%M"));
     let mut candidates =
         std::iter::once(base.clone()).chain(('b'..='z').map(|letter| format!("{base}{letter}")));
@@ -228,8 +234,8 @@ fn check_spec(spec: &CronSpec, now: WallTime) -> Result<(), Rejection> {
 
 /// Rejects the settings that cannot work when each run is a service of its own.
 fn check_template(job: &ServiceSpec) -> Result<(), Rejection> {
-    validate::name("cron job", &job.name)?;
-    if job.name.len() > NAME_CHARS_MAX {
+    validate::name("cron job", local_name(&job.name))?;
+    if local_name(&job.name).len() > NAME_CHARS_MAX {
         return invalid(format!(
             "cron job name `{}` is too long: use at most {NAME_CHARS_MAX} characters, because its runs add the date and time",
             job.name

@@ -2,7 +2,7 @@
 //! others still reference it.
 
 use super::{DeclaredService, DeclaredSet, Rejection, validate};
-use crate::model::{Dependencies, ServiceSpec, dependency_order, find_cycle_through};
+use crate::model::{Dependencies, ServiceSpec, dependency_order, find_cycle_through, local_name};
 use crate::state::State;
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub(super) fn check(
     let is_new = |name: &&String| before.is_none_or(|before| !before.depends_on.contains_key(*name));
     let added: Vec<&String> = spec.depends_on.keys().filter(is_new).collect();
     for name in &added {
-        validate::name("service", name)?;
+        validate::name("service", local_name(name))?;
         if **name == spec.name {
             return validate::invalid(format!("service {name} cannot depend on itself"));
         }

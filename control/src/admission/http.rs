@@ -4,7 +4,9 @@
 use super::Rejection;
 use super::validate::invalid;
 use crate::ids::PayloadId;
-use crate::model::{ContentKind, HttpReference, ServiceSpec, Settings};
+use crate::model::{
+    ContentKind, DEFAULT_NAMESPACE, HttpReference, ServiceSpec, Settings, describe_for, namespace_of,
+};
 use crate::state::State;
 use crate::{http, support};
 use rswarm_routes::labels::{self, Context, Definitions};
@@ -48,8 +50,9 @@ pub(super) fn check(
     match holders.min_by_key(|(holder, _)| holder.meta.number) {
         None => Ok(()),
         Some((holder, route)) => Err(Rejection::FailedPrecondition(format!(
-            "http: service {} already serves {}; use another host or path, or remove that route first",
-            holder.spec.name, route.rule
+            "http: {} already serves {}; use another host or path, or remove that route first",
+            describe_for(&spec.name, "service", &holder.spec.name),
+            route.rule
         ))),
     }
 }
@@ -85,7 +88,11 @@ pub(super) fn check_settings(state: &State, settings: &Settings, before: &Settin
     check_label_settings(new)?;
     // A default middleware that cannot be used would block every router.
     let former = before.http.labels.as_ref().map(|it| &it.default_middlewares[..]).unwrap_or_default();
-    let all: Vec<_> = state.services().map(|service| http::exposed_labels(settings, &service.spec)).collect();
+    let all: Vec<_> = state
+        .services()
+        .filter(|service| namespace_of(&service.spec.name) == DEFAULT_NAMESPACE)
+        .map(|service| http::exposed_labels(settings, &service.spec))
+        .collect();
     let shared = labels::shared_middlewares(&all);
     let mut added = new.default_middlewares.iter().filter(|name| !former.contains(name));
     match added.find_map(|name| labels::check_middleware(name, &shared)) {

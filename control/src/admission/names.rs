@@ -1,12 +1,12 @@
 //! Service names and aliases in the cluster's DNS, which is case-insensitive.
 //!
 //! A spec cannot claim a name that resolves to another service on the same network. Names that a service already has
-//! are not rejected, because they may predate this rule.
+//! are not rejected, because they may predate this rule. Each namespace has its own names, even on a shared network.
 
 use super::Rejection;
 use super::validate::invalid;
 use crate::ids::{NetworkId, NodeId};
-use crate::model::ServiceSpec;
+use crate::model::{ServiceSpec, local_name, same_namespace};
 use crate::spelling::sanitize_for_display;
 use crate::state::State;
 
@@ -35,7 +35,7 @@ pub(super) fn check(
     let taken: Vec<(NetworkId, DiscoveryName<'_>)> =
         taken.filter(|(network, name)| !has(*network, *name)).collect();
     for (network, name) in &taken {
-        if name.is_alias && is_task_name(name.text, &spec.name) {
+        if name.is_alias && is_task_name(name.text, local_name(&spec.name)) {
             return Err(name_conflict_error(
                 state,
                 *network,
@@ -48,7 +48,10 @@ pub(super) fn check(
     if taken.is_empty() {
         return Ok(());
     }
-    for other in state.services().filter(|other| other.spec.name != spec.name) {
+    for other in state
+        .services()
+        .filter(|other| other.spec.name != spec.name && same_namespace(&other.spec.name, &spec.name))
+    {
         for (network, name) in &taken {
             if let Some(why) =
                 discovery_names(&other.spec, *network).find_map(|held| conflict_reason(*name, held))
@@ -62,7 +65,7 @@ pub(super) fn check(
 
 fn discovery_names(spec: &ServiceSpec, network: NetworkId) -> impl Iterator<Item = DiscoveryName<'_>> {
     let joins = spec.task.networks.contains(&network);
-    let own = joins.then_some(DiscoveryName { text: &spec.name, is_alias: false });
+    let own = joins.then_some(DiscoveryName { text: local_name(&spec.name), is_alias: false });
     let aliases = spec.endpoint.aliases.get(&network).into_iter().flatten();
     own.into_iter().chain(aliases.map(|alias| DiscoveryName { text: alias, is_alias: true }))
 }

@@ -1,11 +1,12 @@
 //! Requests about networks.
 
 use super::{
-    AdmissionResult, NetworkSpec, Rejection, RequestResult, find_network, no_cluster_error, validate,
+    AdmissionResult, NetworkSpec, Rejection, RequestResult, find_network, no_cluster_error, references,
+    validate,
 };
 use crate::address_pools::{self, OccupiedRanges};
 use crate::ids::NetworkId;
-use crate::model::{Description, Meta, Network, NodeStatus, Settings, Subnet};
+use crate::model::{Description, Meta, Network, NodeStatus, Settings, Subnet, local_name, same_namespace};
 use crate::state::{Change, State};
 use crate::support;
 use crate::time::Timestamp;
@@ -19,8 +20,13 @@ const REPORTED_MTU_MIN: u32 = 1_158;
 const ETHERNET_MTU: u32 = 1_430;
 
 pub(super) fn create(state: &State, spec: &NetworkSpec, now: Timestamp) -> AdmissionResult {
+    allocate(state, &NetworkSpec { name: references::stored_name(state, &spec.name)?, ..spec.clone() }, now)
+}
+
+/// Creates a network whose namespace need not exist yet.
+pub(super) fn allocate(state: &State, spec: &NetworkSpec, now: Timestamp) -> AdmissionResult {
     let cluster = state.cluster().ok_or_else(no_cluster_error)?;
-    validate::name("network", &spec.name)?;
+    validate::name("network", local_name(&spec.name))?;
     validate::labels(spec.labels.keys())?;
     if spec.isolated {
         support::check_network_policies(state)?;
@@ -33,7 +39,7 @@ pub(super) fn create(state: &State, spec: &NetworkSpec, now: Timestamp) -> Admis
         return Err(Rejection::AlreadyExists(format!("a network named {name} already exists ({id})")));
     }
     let subnet = match spec.subnet {
-        Some(subnet) => check_subnet(state, subnet, None)?,
+        Some(subnet) => check_subnet(state, subnet, &spec.name)?,
         None => address_pools::free_subnet(state, &cluster.settings, spec.prefix).ok_or_else(|| {
             Rejection::FailedPrecondition(
                 "all subnets of the cluster's address pools are in use; specify a subnet, or add a pool with `rswarm update \
@@ -97,6 +103,8 @@ pub(super) fn build(
         isolated: spec.isolated,
         declaration: None,
         ip_range: spec.ip_range,
+        offered_to: Default::default(),
+        shared_with: Default::default(),
     })
 }
 
@@ -114,16 +122,22 @@ pub(super) fn update(state: &State, text: &str, isolated: bool) -> AdmissionResu
 pub(super) fn remove(state: &State, text: &str) -> AdmissionResult {
     let network = find_network(state, text)?;
     let name = &network.name;
-    if state.cluster().is_some_and(|cluster| cluster.default_network == network.id) {
+    if network.is_default() {
         return Err(Rejection::FailedPrecondition(format!(
             "network {name} is the default network and cannot be removed, but `rswarm network update \
              --subnet auto {name}` replaces it"
         )));
     }
-    if let Some(user) = state.describe_network_user(network.id) {
-        return Err(Rejection::FailedPrecondition(format!("network {name} is in use by {user}")));
+    Ok((vec![remove_unused(state, &network)?], RequestResult::Network(network.id)))
+}
+
+pub(super) fn remove_unused(state: &State, network: &Network) -> Result<Change, Rejection> {
+    match state.describe_network_user(network.id) {
+        Some(user) => {
+            Err(Rejection::FailedPrecondition(format!("network {} is in use by {user}", network.name)))
+        }
+        None => Ok(Change::RemoveNetwork { network: network.id }),
     }
-    Ok((vec![Change::RemoveNetwork { network: network.id }], RequestResult::Network(network.id)))
 }
 
 /// Replaces the default network with one that has this subnet, or a free subnet from the pools.
@@ -136,7 +150,7 @@ pub(super) fn replace_default(
     let cluster = state.cluster().ok_or_else(no_cluster_error)?;
     let network = find_network(state, text)?;
     let name = &network.name;
-    if network.id != cluster.default_network {
+    if !network.is_default() {
         let how = address_pools::subnet_change_hint(&network);
         return validate::invalid(format!(
             "only the default network's subnet can be changed; for {name}, {how}"
@@ -144,7 +158,7 @@ pub(super) fn replace_default(
     }
     support::has_level(state, level::ADDRESS_POOLS)?;
     let subnet = match subnet {
-        Some(subnet) => check_subnet(state, subnet, Some(network.id))?,
+        Some(subnet) => check_subnet(state, subnet, name)?,
         None => free_default_subnet(OccupiedRanges::from_state(state), &cluster.settings, &network)?,
     };
     if subnet == network.subnet {
@@ -158,7 +172,13 @@ pub(super) fn replace_default(
     }
     let replacement = replacement_network(state, &network, subnet, now)?;
     let response = RequestResult::Network(replacement.id);
-    Ok((vec![Change::ReplaceDefaultNetwork(Box::new(replacement))], response))
+    let changes = match network.id == cluster.default_network {
+        true => vec![Change::ReplaceDefaultNetwork(Box::new(replacement))],
+        false => {
+            vec![Change::RemoveNetwork { network: network.id }, Change::CreateNetwork(Box::new(replacement))]
+        }
+    };
+    Ok((changes, response))
 }
 
 /// If the default network is unused and outside the new pools, returns the change that moves it into them.
@@ -209,7 +229,11 @@ fn free_default_subnet(
 ) -> Result<Subnet, Rejection> {
     occupied.taken.retain(|taken| *taken != current.subnet);
     let is_routed = |subnet: &Subnet| occupied.routes.iter().any(|route| route.overlaps(*subnet));
-    occupied.for_default_network(settings).filter(|subnet| !is_routed(subnet)).ok_or_else(|| {
+    let subnet = match current.name == address_pools::DEFAULT_NETWORK {
+        true => occupied.for_default_network(settings),
+        false => occupied.for_namespace(settings),
+    };
+    subnet.filter(|subnet| !is_routed(subnet)).ok_or_else(|| {
         Rejection::FailedPrecondition(
             "the address pools have no free subnet outside the nodes' routes; choose other pools with `rswarm update \
              --default-addr-pool`"
@@ -235,7 +259,12 @@ fn replacement_network(
         isolated: current.isolated,
         ..NetworkSpec::new(&current.name)
     };
-    build(NetworkId::mint(state.id_seed(), number), number, &spec, subnet, vni, now)
+    let network = build(NetworkId::mint(state.id_seed(), number), number, &spec, subnet, vni, now)?;
+    Ok(Network {
+        offered_to: current.offered_to.clone(),
+        shared_with: current.shared_with.clone(),
+        ..network
+    })
 }
 
 /// Whether a block contains addresses that containers cannot have.
@@ -246,8 +275,8 @@ pub(super) fn is_reserved(block: Subnet) -> bool {
     reserved.any(|reserved| reserved.overlaps(block))
 }
 
-/// Checks the subnet of a new network. `replaced` is the network that it replaces, if any.
-fn check_subnet(state: &State, subnet: Subnet, replaced: Option<NetworkId>) -> Result<Subnet, Rejection> {
+/// Checks the subnet of the new network `name`, which replaces any other of that name.
+fn check_subnet(state: &State, subnet: Subnet, name: &str) -> Result<Subnet, Rejection> {
     if !(8..=29).contains(&subnet.prefix_len()) {
         return validate::invalid(format!("subnet {subnet}: the prefix length must be between 8 and 29"));
     }
@@ -264,7 +293,10 @@ fn check_subnet(state: &State, subnet: Subnet, replaced: Option<NetworkId>) -> R
             node.hostname
         )));
     }
-    match state.networks().find(|other| other.subnet.overlaps(subnet) && Some(other.id) != replaced) {
+    match state.networks().find(|other| other.subnet.overlaps(subnet) && other.name != name) {
+        Some(other) if !same_namespace(name, &other.name) => Err(Rejection::FailedPrecondition(format!(
+            "subnet {subnet} overlaps with a network in another namespace; choose another, or omit it"
+        ))),
         Some(other) => Err(Rejection::FailedPrecondition(format!(
             "subnet {subnet} overlaps with network {} ({})",
             other.name, other.subnet

@@ -4,7 +4,9 @@ use super::{ClusterInit, DataPolicy, Rejection, Request, RequestResult, admit, i
 use crate::backups::Destination;
 use crate::ids::PayloadId;
 use crate::level;
-use crate::model::{Availability, ContentKind, ContentSpec, DeclaredSet, Description, JoinTokens};
+use crate::model::{
+    Availability, ContentKind, ContentSpec, DeclaredSet, Description, JoinTokens, local_name,
+};
 use crate::model::{NetworkSpec, RedactedBytes, SecretString, Settings};
 use crate::state::{Change, Proposal, State};
 use crate::time::Timestamp;
@@ -85,6 +87,10 @@ impl EmptyCluster {
             .filter(|spec| overlaps(spec))
             .for_each(|spec| *spec = NetworkSpec::new(&spec.name));
         for joined in set.services.iter_mut().flat_map(|service| &mut service.networks) {
+            if local_name(&joined.network) != joined.network {
+                // A network of this cluster stands in for one that another namespace shares.
+                joined.network = format!("shared-{}", set.networks.len());
+            }
             let declared = set.networks.iter().find(|network| network.name == joined.network);
             joined.address.take_if(|_| declared.is_none_or(|network| network.subnet.is_none()));
             if declared.is_none() && joined.network != crate::model::HOST_NETWORK {

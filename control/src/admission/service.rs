@@ -4,12 +4,13 @@ use super::{
     AdmissionResult, Rejection, RequestResult, api_socket, content, dependencies, find_service, http, names,
     no_cluster_error, out_of_sequence,
 };
-use super::{addresses, attachment, cron, stop, validate};
+use super::{addresses, attachment, cron, references, stop, validate};
 use crate::allocator;
 use crate::hidden;
 use crate::ids::ServiceId;
 use crate::model::{
-    Endpoint, Meta, Rollout, Service, ServiceSpec, Spelling, TaskSpec, UpdateState, UpdateStatus,
+    Endpoint, Meta, QualifiedName, Rollout, Service, ServiceSpec, Spelling, TaskSpec, UpdateState,
+    UpdateStatus, sibling,
 };
 use crate::state::{Change, Rollback, State};
 use crate::support;
@@ -73,7 +74,7 @@ pub(super) fn update(
     if version.is_some_and(|version| version != service.meta.version) {
         return Err(out_of_sequence("service", &service.spec.name));
     }
-    if spec.name != service.spec.name {
+    if QualifiedName::normalize(&spec.name) != service.spec.name {
         let name = &service.spec.name;
         return validate::invalid(format!(
             "service {name} cannot be renamed; create another and remove this one"
@@ -88,8 +89,9 @@ pub(super) fn update(
             requested.name()
         ));
     }
-    dependencies::check(state, spec, Some(&service.spec))?;
-    update_spec(state, &service, complete_spec(state, spec, networks, Some(&service.spec))?)
+    let spec = complete_spec(state, spec, networks, Some(&service.spec))?;
+    dependencies::check(state, &spec, Some(&service.spec))?;
+    update_spec(state, &service, spec)
 }
 
 pub(super) fn scale(state: &State, text: &str, replicas: u32) -> AdmissionResult {
@@ -132,11 +134,11 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> AdmissionR
             ))
         })?,
     };
-    if let Some(network) = former.spec.task.networks.iter().find(|network| state.network(**network).is_none())
-    {
+    if let Some(network) = state.unusable_network(&former.spec) {
+        let why = if state.network(network).is_some() { "is no longer shared" } else { "no longer exists" };
         let number = former.number;
         return Err(Rejection::FailedPrecondition(format!(
-            "network {network}, which revision {number} of service {name} uses, no longer exists"
+            "network {network}, which revision {number} of service {name} uses, {why}"
         )));
     }
     let (mut changes, response) = update_spec(state, &service, former.spec.clone())?;
@@ -201,8 +203,9 @@ pub(super) fn complete_spec(
     networks: &[String],
     before: Option<&ServiceSpec>,
 ) -> Result<ServiceSpec, Rejection> {
-    let cluster = state.cluster().ok_or_else(no_cluster_error)?;
+    state.cluster().ok_or_else(no_cluster_error)?;
     let mut spec = spec.clone();
+    references::qualify_spec(state, &mut spec)?;
     hidden::restore_redacted(&mut spec, before)?;
     // Drop the field if older managers cannot store it, so that Docker clients keep working during an upgrade.
     spec.spelling.take_if(|_| state.feature_level() < crate::level::DOCKER_CLIENTS);
@@ -214,20 +217,22 @@ pub(super) fn complete_spec(
     attachment::attach_named(state, networks, &mut spec)?;
     let task = Arc::make_mut(&mut spec.task);
     if task.networks.is_empty() && !task.is_on_host() {
-        task.networks.push(cluster.default_network);
+        let name = sibling(&spec.name, super::DEFAULT_NETWORK);
+        let missing = || Rejection::NotFound(format!("no such network: {name}"));
+        task.networks.push(state.network_by_name(&name).ok_or_else(missing)?.id);
     }
     let TaskSpec { networks, addresses, .. } = task;
     addresses.retain(|network, _| networks.contains(network));
     content::resolve_files(state, &mut spec)?;
     api_socket::assign_api_sockets(state, &mut spec, before)?;
+    crate::namespaces::apply_defaults(state, &mut spec, before);
     validate::check_service(&spec)?;
     addresses::validate(&spec)?;
     support::check_spec_supported(state, &spec, before)?;
+    references::check_networks(state, &spec)?;
     addresses::check(state, &spec)?;
     let is_standalone = spec.task.containers.iter().any(|container| container.options.standalone);
-    for id in &spec.task.networks {
-        let network =
-            state.network(*id).ok_or_else(|| Rejection::NotFound(format!("no such network: {id}")))?;
+    for network in spec.task.networks.iter().filter_map(|id| state.network(*id)) {
         if is_standalone && !network.attachable {
             return Err(Rejection::FailedPrecondition(format!(
                 "network {} is not attachable; create it with --attachable to run standalone containers on it",

@@ -3,7 +3,7 @@
 use super::{AdmissionResult, Rejection, RequestResult, find_service, service};
 use crate::ids::ServiceId;
 use crate::level;
-use crate::model::{Service, ServiceSpec};
+use crate::model::{QualifiedName, Service, ServiceSpec, sibling};
 use crate::state::{Change, State};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,7 +37,12 @@ fn find_removed_services(
     rejected: Rejection,
 ) -> Result<BTreeSet<ServiceId>, Rejection> {
     let left = state.tasks().filter(|task| task.is_live() && state.service(task.service).is_none());
-    let named = left.filter(|task| task.service_name == text || task.service.to_string() == text);
+    let named = left.filter(|task| {
+        let id = task.service.to_string();
+        [&task.service_name, &id, &sibling(&task.service_name, &id)]
+            .iter()
+            .any(|it| *it == QualifiedName::normalize(text))
+    });
     let services: BTreeSet<ServiceId> = named.map(|task| task.service).collect();
     if services.is_empty() { Err(rejected) } else { Ok(services) }
 }

@@ -4,7 +4,7 @@ use super::{Rejection, files, profile};
 use crate::host_network;
 use crate::model::{
     AffinityRule, FailureAction, PlacementPreference, RestartCondition, UpdateConfig, UpdateOrder, Upload,
-    WEIGHT_MAX,
+    WEIGHT_MAX, is_volume_name, local_name,
 };
 use crate::model::{
     Allow, ContainerSpec, EndpointMode, EndpointSpec, Mount, Placement, PortMode, PortSpec, Protocol,
@@ -32,10 +32,14 @@ const ALIASES_MAX: usize = 32;
 const TEXT_MAX: usize = 64 << 10;
 
 pub(super) fn check_service(spec: &ServiceSpec) -> Result<(), Rejection> {
-    name("service", &spec.name)?;
+    name("service", local_name(&spec.name))?;
     labels(spec.labels.keys())?;
     if let Some(replicas) = spec.mode.replicas().filter(|replicas| *replicas > REPLICAS_MAX) {
         return invalid(format!("replicas: {replicas} exceeds the maximum of {REPLICAS_MAX}"));
+    }
+    let (priority, max) = (spec.priority(), crate::model::PRIORITY_MAX);
+    if priority > max {
+        return invalid(format!("priority: {priority} exceeds the maximum of {max}"));
     }
     if spec.mode.is_global() && spec.task.placement.max_per_node != 0 {
         return invalid(format!(
@@ -249,11 +253,8 @@ fn check_container(spec: &ContainerSpec) -> Result<(), Rejection> {
 
 /// Whether this is a valid Docker volume name, or a template, which the node validates after expanding it.
 fn is_volume(name: &str) -> bool {
-    let word = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-');
-    let plain = (2..=128).contains(&name.len())
-        && name.bytes().all(word)
-        && name.bytes().next().is_some_and(|b| b.is_ascii_alphanumeric());
-    plain || name.contains("{{") && name.len() <= 1024
+    // With a slash, a template could expand to a name in another namespace.
+    is_volume_name(name) || name.contains("{{") && name.len() <= 1024 && !local_name(name).contains('/')
 }
 
 fn check_mounts(mounts: &[Mount]) -> Result<(), Rejection> {
@@ -416,7 +417,7 @@ fn check_allow_list(entries: &[Allow]) -> Result<(), Rejection> {
     }
     let mut seen = BTreeSet::new();
     for entry in entries {
-        name("allowed service", &entry.from)?;
+        name("allowed service", local_name(&entry.from))?;
         if entry.port.is_some_and(|(port, _)| port == 0) {
             return invalid("allow from: invalid port 0");
         }

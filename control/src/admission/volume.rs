@@ -4,7 +4,8 @@ use super::{AdmissionResult, Rejection, RequestResult, find_node};
 use crate::ids::NodeId;
 use crate::level;
 use crate::model::{
-    CopyLocation, StaleCopy, Volume, VolumeCopy, VolumeKind, VolumeOrigin, VolumeScope, VolumeState,
+    CopyLocation, QualifiedName, StaleCopy, Volume, VolumeCopy, VolumeKind, VolumeOrigin, VolumeScope,
+    VolumeState,
 };
 use crate::state::{Change, State, Transaction};
 use crate::support;
@@ -47,6 +48,7 @@ pub(super) fn apply_action(
     now: Timestamp,
 ) -> AdmissionResult {
     support::has_level(state, level::VOLUME_OBJECTS)?;
+    let name = QualifiedName::normalize(name);
     let listed = find(state, name)?;
     let volume = listed.volume.as_deref().cloned().unwrap_or_else(|| Volume::new(name, VolumeKind::Named));
     let index = VolumeIndex::new(state);

@@ -57,11 +57,12 @@ impl TaskStorage {
     }
 }
 
-/// The volumes that a node stores, is receiving, or must mount. `credential` looks up an image's registry credentials.
+/// The volumes that a node stores, is receiving, or must mount. `credential` looks up the registry credentials for
+/// a volume's namespace and an image.
 pub(super) fn assigned_volumes(
     state: &State,
     node: NodeId,
-    credential: impl Fn(&str) -> Option<PayloadId>,
+    credential: impl Fn(&str, &str) -> Option<PayloadId>,
 ) -> BTreeMap<String, AssignedVolume> {
     if state.volume_map().is_empty() {
         return BTreeMap::new();
@@ -122,7 +123,11 @@ pub(super) fn assigned_volumes(
     state.cluster_volumes().filter(concerns).map(assigned).collect()
 }
 
-fn images(state: &State, volume: &Volume, credential: impl Fn(&str) -> Option<PayloadId>) -> Vec<MoveImage> {
+fn images(
+    state: &State,
+    volume: &Volume,
+    credential: impl Fn(&str, &str) -> Option<PayloadId>,
+) -> Vec<MoveImage> {
     let index = VolumeIndex::new(state);
     let members =
         index.users(&volume.name).filter(|(unit, used)| used.in_placement_group && unit.is_active());
@@ -131,7 +136,8 @@ fn images(state: &State, volume: &Volume, credential: impl Fn(&str) -> Option<Pa
         services.iter().flat_map(|service| &service.spec.task.containers).map(|container| MoveImage {
             image: container.image.clone(),
             digest: container.image_digest.clone(),
-            registry_credential: credential(&container.image),
+            uses_private_images: container.uses_private_images,
+            registry_credential: credential(&volume.name, &container.image),
         });
     images.collect::<BTreeSet<_>>().into_iter().collect()
 }

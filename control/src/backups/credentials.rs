@@ -2,9 +2,10 @@
 
 use super::destination::{is_plain_name, split_endpoint};
 use super::{Destination, ParseError};
+use crate::lookup::name_hint;
 use crate::model::ContentKind;
 use crate::rejection::Rejection;
-use crate::spelling::{sanitize_for_display, typo_hint};
+use crate::spelling::sanitize_for_display;
 use crate::state::State;
 use crate::volume_use::list;
 use std::collections::BTreeMap;
@@ -108,7 +109,7 @@ pub fn credentials_file<'a>(state: &'a State, secret: &str) -> Result<&'a [u8], 
     let content = state.content_by_name(ContentKind::Secret, secret);
     let payload = content.and_then(|content| state.payload(content.current_version().1.payload));
     payload.map(|payload| &payload.bytes.0[..]).ok_or_else(|| {
-        let hint = typo_hint(secret, state.contents_by_kind(ContentKind::Secret).map(|it| it.name.as_str()));
+        let hint = name_hint(secret, state.contents_by_kind(ContentKind::Secret).map(|it| it.name.as_str()));
         // The contents of the file may have been passed in place of the name.
         let name = sanitize_for_display(secret.split('=').next().unwrap_or_default());
         Rejection::NotFound(format!(

@@ -8,7 +8,7 @@ mod isolation;
 use super::restore::{capable_nodes, check_name, find_target};
 use crate::model::{
     Consistency, Constraint, ConstraintKey, ConstraintOp, CopyLocation, HealthSpec, HealthTest, NetworkSpec,
-    Node, Service, ServiceSpec, Slot, StaleCopy, Volume, VolumeKind, VolumeScope,
+    Node, Service, ServiceSpec, Slot, StaleCopy, Volume, VolumeKind, VolumeScope, qualify, sibling,
 };
 use crate::plan::PlanBuilder;
 use crate::rejection::Rejection;
@@ -81,7 +81,7 @@ impl Verification {
         {
             return Err(no_check_error(volume));
         }
-        let name = format!("{VERIFICATION_PREFIX}{id:016x}");
+        let name = sibling(volume, &format!("{VERIFICATION_PREFIX}{id:016x}"));
         let mut spec = isolation::isolated_spec(&writer.service, &name)?;
         if replaces_command {
             for container in &mut Arc::make_mut(&mut spec.task).containers {
@@ -129,15 +129,17 @@ pub fn renew_lease(state: &State, name: &str) -> Option<Change> {
 
 /// The scratch volumes that have a record or a copy.
 pub fn scratch_volumes(state: &State) -> BTreeSet<String> {
-    let reported = state.volume_reports().flat_map(|report| {
-        let from = report.copies.partition_point(|copy| copy.name.as_str() < VERIFICATION_PREFIX);
-        report.copies[from..]
-            .iter()
-            .map(|copy| &copy.name)
-            .take_while(|name| name.starts_with(VERIFICATION_PREFIX))
-    });
-    let recorded = state.volumes_with_prefix(VERIFICATION_PREFIX).map(|volume| &volume.name);
-    reported.chain(recorded).filter(|name| scratch_owner(name).is_some()).cloned().collect()
+    let prefixes = state.namespaces().map(|namespace| qualify(&namespace.name, VERIFICATION_PREFIX));
+    let mut found = BTreeSet::new();
+    for prefix in prefixes.chain([VERIFICATION_PREFIX.to_owned()]) {
+        let reported = state.volume_reports().flat_map(|report| {
+            let from = report.copies.partition_point(|copy| copy.name < prefix);
+            report.copies[from..].iter().map(|copy| &copy.name).take_while(|name| name.starts_with(&prefix))
+        });
+        let recorded = state.volumes_with_prefix(&prefix).map(|volume| &volume.name);
+        found.extend(reported.chain(recorded).filter(|name| scratch_owner(name).is_some()).cloned());
+    }
+    found
 }
 
 /// Removes the objects of verifications that have finished or were interrupted.

@@ -10,7 +10,8 @@ use crate::diff::before_and_after;
 use crate::http::{self, HttpSource};
 use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::model::{
-    ChallengeResponse, Health, Labels, Network, Node, NodeStatus, Observed, Service, Slot, Task,
+    ChallengeResponse, DEFAULT_NAMESPACE, Health, Labels, Network, Node, NodeStatus, Observed, Service, Slot,
+    Task, namespace_of,
 };
 use crate::state::{Owner, State};
 use imbl::ordmap::DiffItem;
@@ -502,7 +503,12 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
         DirectoryPart::Published => has_clients(state, service).then(|| {
             let http_source =
                 state.cluster().and_then(|it| HttpSource::from_service(state, &it.settings, service));
-            let (http, http_labels) = http_source.as_ref().map(HttpSource::for_released).unwrap_or_default();
+            // Older nodes would let all namespaces share their middlewares.
+            let is_safe = |it: &&HttpSource| {
+                it.labels.is_empty() || namespace_of(&service.spec.name) == DEFAULT_NAMESPACE
+            };
+            let (http, http_labels) =
+                http_source.as_ref().filter(is_safe).map(HttpSource::for_released).unwrap_or_default();
             ServiceAccess {
                 ports: endpoint.ports.iter().filter(|port| port.host_ip.is_none()).copied().collect(),
                 bound_ports: endpoint.ports.iter().filter(|port| port.host_ip.is_some()).copied().collect(),

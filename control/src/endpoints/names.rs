@@ -4,7 +4,7 @@
 use super::Route;
 use super::directory::{NodeEntry, Section, ServiceAccess, TaskEntry, TrafficState};
 use crate::ids::{NodeId, TaskId};
-use crate::model::{STACK_LABEL, Service, Slot, Task};
+use crate::model::{STACK_LABEL, Service, Slot, Task, local_name};
 use crate::template::Placeholders;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -74,16 +74,20 @@ pub(super) fn add(
         route.dns_names.extend(hostname.into_iter().chain(qualified));
         // Under Compose, a process can bind to its service's name. Other tasks still resolve that name to the service.
         if service.fails_open && node.id == me {
-            route.dns_names.extend(std::iter::once(&service.name).chain(&service.aliases).cloned());
+            route.dns_names.extend(service_dns_names(service).map(str::to_owned));
         }
     }
 }
 
+fn service_dns_names(service: &ServiceAccess) -> impl Iterator<Item = &str> {
+    std::iter::once(local_name(&service.name)).chain(service.aliases.iter().map(String::as_str))
+}
+
 /// `web.1` and `1.web` for the service's name and each alias, and Compose's container name `shop-web-1`.
 fn slot_dns_names(service: &ServiceAccess, slot: Slot) -> Vec<String> {
-    let all = std::iter::once(&service.name).chain(&service.aliases);
+    let all = service_dns_names(service);
     let stack = &service.discovery.stack;
-    let short = service.name.strip_prefix(stack).and_then(|rest| rest.strip_prefix('_'));
+    let short = local_name(&service.name).strip_prefix(stack).and_then(|rest| rest.strip_prefix('_'));
     let container = short.map(|short| format!("{stack}-{short}-{slot}"));
     all.flat_map(|name| [format!("{name}.{slot}"), format!("{slot}.{name}")]).chain(container).collect()
 }

@@ -1,7 +1,8 @@
-//! Derives the routes of all services from their sources.
+//! Derives the routes of all services from their sources. Routes use only the middlewares, files and auth servers
+//! of their own namespace, apart from the cluster's default middlewares, which the namespace `default` defines.
 
 use super::HttpSource;
-use crate::model::auth_host;
+use crate::model::{DEFAULT_NAMESPACE, auth_host, local_name, namespace_of, sibling};
 use rswarm_routes::labels::{self, Context, Definitions, LabelRoutes};
 use rswarm_routes::{ForwardAuth, Middleware, Protocol, Request, Route, Router, Target, address};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,8 +20,24 @@ pub struct RouteCandidate<'a> {
 
 /// The routes of each service, in the same order.
 pub fn compile_routes(all: &[RouteCandidate<'_>]) -> Vec<LabelRoutes> {
-    let shared = labels::shared_middlewares(all.iter().map(|candidate| &candidate.source.labels));
-    let mut readings: Vec<LabelRoutes> = all.iter().map(|candidate| read(candidate, &shared)).collect();
+    let mut members: BTreeMap<&str, Vec<RouteCandidate<'_>>> =
+        BTreeMap::from([(DEFAULT_NAMESPACE, Vec::new())]);
+    for candidate in all {
+        members.entry(namespace_of(candidate.name)).or_default().push(*candidate);
+    }
+    let mut shared: BTreeMap<&str, Definitions> = members
+        .iter()
+        .map(|(namespace, members)| {
+            (*namespace, labels::shared_middlewares(members.iter().map(|it| &it.source.labels)))
+        })
+        .collect();
+    let settings = all.iter().find_map(|it| it.source.settings.labels.as_ref());
+    let defaults = settings
+        .map(|it| labels::select_middlewares(&it.default_middlewares, &shared[DEFAULT_NAMESPACE]))
+        .unwrap_or_default();
+    shared.values_mut().for_each(|definitions| definitions.extend(defaults.clone()));
+    let mut readings: Vec<LabelRoutes> =
+        all.iter().map(|it| read(it, &shared[namespace_of(it.name)])).collect();
     let steps = |reading: &LabelRoutes| {
         reading.routes.iter().flat_map(|route| &route.middlewares).any(is_forward_auth)
     };
@@ -35,7 +52,10 @@ pub fn compile_routes(all: &[RouteCandidate<'_>]) -> Vec<LabelRoutes> {
     for (user, reading) in all.iter().zip(&mut readings) {
         for middleware in reading.routes.iter_mut().flat_map(|route| &mut route.middlewares) {
             let Middleware::ForwardAuth(auth) = middleware else { continue };
-            match resolve(auth, user, all, &public) {
+            let is_default = defaults.values().any(|it| it.authorizes_at(&auth.address));
+            let namespace = if is_default { DEFAULT_NAMESPACE } else { namespace_of(user.name) };
+            let user = Some(user).filter(|user| namespace_of(user.name) == namespace);
+            match resolve(auth, user, &members[namespace], &public) {
                 Ok((name, target)) => auth.upstream = Some((name.to_owned(), target)),
                 Err(reason) => *middleware = Middleware::Blocked(format!("forward auth: {reason}")),
             }
@@ -68,10 +88,17 @@ fn read(candidate: &RouteCandidate<'_>, shared: &Definitions) -> LabelRoutes {
     let HttpSource { routes, labels, settings, port, .. } = candidate.source;
     let known = [*port, candidate.exposed_port].into_iter().filter(|port| *port != 0);
     let default_port = known.min_by_key(|port| (*port != 80, *port)).unwrap_or_default();
-    let context = Context { service: candidate.name, settings: settings.labels.as_ref(), default_port };
+    let context =
+        Context { service: local_name(candidate.name), settings: settings.labels.as_ref(), default_port };
     let mut reading = labels::read(labels, &context, shared);
     reading.routes.splice(..0, routes.iter().filter_map(|route| route.route_or_blocked()));
     for route in &mut reading.routes {
+        let files = route.middlewares.iter_mut().filter_map(|middleware| match middleware {
+            Middleware::BasicAuth(auth) => auth.secret.as_mut(),
+            Middleware::Maintenance(page) => page.config.as_mut(),
+            _ => None,
+        });
+        files.for_each(|name| *name = sibling(candidate.name, name));
         if settings.redirect_https && route.middlewares.first() != Some(&Middleware::https_redirect()) {
             route.middlewares.insert(0, Middleware::https_redirect());
         }
@@ -91,11 +118,11 @@ fn forwards_unchanged(route: &Route) -> bool {
 }
 
 /// Resolves a forward auth URL to a service. `user` is the service that uses the middleware. The URL's host can be:
-/// a service in the stack of `user` or in the cluster; a DNS name on a network of `user` or of the service that defines
+/// a service in the stack of `user` or among `all`; a DNS name on a network of `user` or of the service that defines
 /// the middleware; or the host of a route.
 fn resolve<'a>(
     auth: &ForwardAuth,
-    user: &RouteCandidate<'a>,
+    user: Option<&RouteCandidate<'a>>,
     all: &[RouteCandidate<'a>],
     public: &Router<(&'a str, Target)>,
 ) -> Result<(&'a str, Target), String> {
@@ -107,7 +134,7 @@ fn resolve<'a>(
     let defines = |it: &&RouteCandidate<'_>| {
         labels::forward_auth_urls(&it.source.labels).any(|url| url == auth.address)
     };
-    for client in std::iter::once(user).chain(all.iter().filter(defines)) {
+    for client in user.into_iter().chain(all.iter().filter(defines)) {
         match resolve_service_name(&host, client, all)[..] {
             [] => {}
             [name] => return Ok((name, Target { port, protocol: default.1, keeps_host: true })),
@@ -129,7 +156,8 @@ fn resolve_service_name<'a>(
 ) -> Vec<&'a str> {
     let in_stack = client.name.split_once('_').map(|(stack, _)| format!("{stack}_{host}"));
     let named = |name: &str| all.iter().find(|it| it.name.eq_ignore_ascii_case(name));
-    if let Some(found) = in_stack.and_then(|name| named(&name)).or_else(|| named(host)) {
+    if let Some(found) = in_stack.and_then(|name| named(&name)).or_else(|| named(&sibling(client.name, host)))
+    {
         return vec![found.name];
     }
     let has_alias = |it: &&RouteCandidate<'_>| {

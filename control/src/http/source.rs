@@ -3,6 +3,7 @@
 use crate::ids::NetworkId;
 use crate::model::{
     EXPOSE_LABEL, HttpReference, HttpRoute, HttpSettings, Labels, Protocol, Service, ServiceSpec, Settings,
+    local_name, sibling,
 };
 use crate::state::State;
 use rswarm_routes::labels;
@@ -34,8 +35,9 @@ impl HttpSource {
         let exposed = spec.labels.get(EXPOSE_LABEL).and_then(|port| port.parse::<u16>().ok());
         let names = service.discoverable_networks().into_iter().map(|network| {
             let aliases = spec.endpoint.aliases.get(&network).into_iter().flatten().map(String::as_str);
-            let referenced =
-                aliases.chain(hostname(spec)).filter(|name| is_referenced(state, settings, name));
+            let referenced = aliases
+                .chain(hostname(spec))
+                .filter(|name| is_referenced(state, settings, &sibling(&spec.name, name)));
             (network, referenced.map(str::to_ascii_lowercase).collect())
         });
         Some(Self {
@@ -69,8 +71,8 @@ pub fn is_routed(state: &State, settings: &Settings, service: &Service) -> bool 
     let is_auth_server = || {
         let aliases = spec.endpoint.aliases.values().flatten().map(String::as_str);
         let short = spec.name.split_once('_').map(|(_, short)| short);
-        let mut names = aliases.chain([spec.name.as_str()]).chain(short).chain(hostname(spec));
-        names.any(|name| is_referenced(state, settings, name))
+        let mut names = aliases.chain([local_name(&spec.name)]).chain(short).chain(hostname(spec));
+        names.any(|name| is_referenced(state, settings, &sibling(&spec.name, name)))
     };
     !spec.endpoint.http.is_empty()
         || has_traefik_labels(settings, spec)

@@ -1,6 +1,6 @@
 //! Allow lists: which services may open connections to the tasks of a service.
 
-use super::Protocol;
+use super::{Protocol, local_name};
 use crate::spelling::sanitize_for_display;
 use std::fmt;
 use std::str::FromStr;
@@ -9,7 +9,7 @@ declare! {
     /// An entry of a service's allow list: `web`, `web:5432`, `web:53/udp`.
     #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub struct Allow [level 4] [wire Allow] {
-        /// The name of the service whose tasks may connect. It need not exist yet.
+        /// The name of the service whose tasks may connect. It need not exist yet, and can be in another namespace.
         pub from: String,
         /// The only port of the containers that is allowed; `None` allows all ports and protocols.
         pub port: Option<(u16, Protocol)> [wire protocol, port],
@@ -37,7 +37,9 @@ impl FromStr for Allow {
             None => (text, None),
             Some((from, port)) => (from, Some(parse_port(port).ok_or_else(wrong)?)),
         };
-        if from.is_empty() || from.contains('/') {
+        let local = local_name(from);
+        let lacks_port = local != from && port.is_none() && ["tcp", "udp"].contains(&local);
+        if local.is_empty() || local.contains('/') || lacks_port {
             return Err(wrong());
         }
         Ok(Self { from: from.to_owned(), port })

@@ -3,7 +3,7 @@
 //! The data is stored in separate payloads, which are added to the log first and then referenced. A task's spec pins
 //! the version of each of its files, so a new version is an ordinary update, and a rollback restores the earlier one.
 
-use super::{Declaration, Labels, Meta};
+use super::{Declaration, Labels, Meta, local_name};
 use crate::ids::{ContentId, PayloadId};
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
@@ -96,6 +96,8 @@ declare! {
         pub added_at: Timestamp [wire added_at_ms],
         /// The bytes.
         pub bytes: RedactedBytes,
+        /// The client that added it; empty for the cluster and its admins.
+        pub uploader: String [level 7],
     }
 }
 
@@ -155,7 +157,7 @@ impl ContentFile {
 
     /// The target as a user would write it. Defaults to the content's name.
     pub fn display_target(&self) -> &str {
-        if self.target.is_empty() { &self.name } else { &self.target }
+        if self.target.is_empty() { local_name(&self.name) } else { &self.target }
     }
 
     /// The file's absolute path in the container. Secrets are in `/run/secrets`, configs in `/`.

@@ -1,6 +1,6 @@
 //! Native HTTP routes, and the cluster's settings for all routes.
 
-use super::{ContentKind, ServiceSpec};
+use super::{ContentKind, ServiceSpec, sibling};
 use crate::csv;
 use rswarm_routes::{
     ForwardAuth, LabelSettings, Middleware, Protocol, Route, Rule, address, labels, options,
@@ -60,7 +60,7 @@ declare! {
     }
 }
 
-/// Something outside a service that its routes refer to by name.
+/// Something outside a service that its routes refer to. Its name is qualified with the service's namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HttpReference {
     /// The host of a forward auth URL.
@@ -145,15 +145,23 @@ impl ServiceSpec {
     pub fn http_references(&self) -> BTreeSet<HttpReference> {
         let options = self.endpoint.http.iter().flat_map(|route| &route.options);
         let native = options.filter_map(|option| match options::split(option) {
-            ("forward-auth", url) => {
-                Some(HttpReference::AuthHost { name: auth_host(url)?, in_labels: false })
-            }
+            ("forward-auth", url) => Some(HttpReference::AuthHost {
+                name: sibling(&self.name, &auth_host(url)?),
+                in_labels: false,
+            }),
             _ => HttpRoute::referenced_content(option)
-                .map(|(kind, name)| HttpReference::File(kind, name.to_owned())),
+                .map(|(kind, name)| HttpReference::File(kind, sibling(&self.name, name))),
         });
         let all_labels = self.task.containers.iter().map(|it| &it.labels).chain([&self.labels]);
         let hosts = all_labels.flat_map(labels::forward_auth_urls).filter_map(auth_host);
-        native.chain(hosts.map(|name| HttpReference::AuthHost { name, in_labels: true })).collect()
+        native
+            .chain(
+                hosts.map(|name| HttpReference::AuthHost {
+                    name: sibling(&self.name, &name),
+                    in_labels: true,
+                }),
+            )
+            .collect()
     }
 }
 

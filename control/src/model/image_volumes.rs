@@ -1,5 +1,6 @@
 //! Volumes that an image declares.
 
+use super::local_name;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -21,5 +22,6 @@ pub fn image_volume_paths<'a>(image: &'a [String], mounts: &[&str]) -> Vec<&'a s
 
 /// Whether the daemon generated this name for an anonymous volume.
 pub fn is_generated_volume_name(name: &str) -> bool {
+    let name = local_name(name);
     name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -1,7 +1,8 @@
 //! Overlay networks.
 
-use super::{Declaration, Labels, Meta, Subnet};
+use super::{Declaration, Labels, Meta, Subnet, local_name, namespace_of};
 use crate::ids::NetworkId;
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 /// The name that selects host networking, unless a cluster network has this name.
@@ -38,5 +39,21 @@ declare! {
         pub declaration: Option<Declaration> [level 6],
         /// The part of the subnet from which addresses are allocated; `None` is all of it.
         pub ip_range: Option<Subnet> [level 7],
+        /// The namespaces that have yet to accept an offer to use the network.
+        pub offered_to: BTreeSet<String> [level 7],
+        /// The other namespaces whose services may join the network.
+        pub shared_with: BTreeSet<String> [level 7],
+    }
+}
+
+impl Network {
+    /// Whether the services of a namespace may join the network.
+    pub fn is_usable_by(&self, namespace: &str) -> bool {
+        namespace_of(&self.name) == namespace || self.shared_with.contains(namespace)
+    }
+
+    /// Whether the services of its namespace join the network if they name none.
+    pub fn is_default(&self) -> bool {
+        local_name(&self.name) == "default"
     }
 }

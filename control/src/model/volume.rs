@@ -1,6 +1,6 @@
 //! The properties of named volumes.
 
-use super::Labels;
+use super::{DEFAULT_NAMESPACE, Labels, QualifiedName};
 use std::collections::BTreeMap;
 
 /// The maximum length of the mount options, in bytes. The kernel accepts at most one page.
@@ -14,8 +14,10 @@ const NAME_MAX: usize = 128;
 /// Maximum number of volumes recorded for a node. If there are more, the first ones in name order are kept.
 pub const VOLUMES_MAX: usize = 2000;
 
-/// Whether a text is a valid volume name, by Docker's rule.
+/// Whether a text is a valid volume name, by Docker's rule, with an optional namespace.
 pub fn is_volume_name(name: &str) -> bool {
+    let QualifiedName { namespace, local } = QualifiedName::parse(name);
+    let name = if namespace == DEFAULT_NAMESPACE { name } else { local };
     let word = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-');
     (2..=NAME_MAX).contains(&name.len())
         && name.bytes().all(word)

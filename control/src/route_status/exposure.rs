@@ -2,7 +2,7 @@
 
 use super::sample_request;
 use crate::http::{self, ServiceRoutes};
-use crate::model::{Service, Settings};
+use crate::model::{Service, Settings, describe_for, local_name, same_namespace};
 use rswarm_routes::labels::{self, Context};
 use rswarm_routes::{HostRule, Middleware, Request, Route, Router};
 use std::collections::BTreeSet;
@@ -15,10 +15,16 @@ pub(super) fn removed_protections(
     router: &Router<(&Service, &Route)>,
 ) -> BTreeSet<String> {
     let Some(previous) = service.previous.last().map(|it| &it.spec) else { return BTreeSet::new() };
-    let all_labels: Vec<_> =
-        all.iter().map(|routed| http::exposed_labels(settings, &routed.service.spec)).collect();
-    let context =
-        Context { service: &previous.name, settings: settings.http.labels.as_ref(), default_port: 0 };
+    let all_labels: Vec<_> = all
+        .iter()
+        .filter(|routed| same_namespace(&routed.service.spec.name, &previous.name))
+        .map(|routed| http::exposed_labels(settings, &routed.service.spec))
+        .collect();
+    let context = Context {
+        service: local_name(&previous.name),
+        settings: settings.http.labels.as_ref(),
+        default_port: 0,
+    };
     let labeled = labels::read(
         &http::exposed_labels(settings, previous),
         &context,
@@ -59,9 +65,13 @@ pub(super) fn protection_gaps<'a>(
         let open: Vec<_> = routes().filter(|(_, open)| is_gap(guard, open, router)).collect();
         let (other, first) = open.first()?;
         let more = if open.len() > 1 { format!(", nor {} more", open.len() - 1) } else { String::new() };
-        let (guard, first) = (describe_route(guard), describe_route(first));
-        let text = format!("service {name}: {guard} does not protect {first} of service {other}, which takes precedence{more}");
-        Some((std::iter::once(name).chain(open.iter().map(|(other, _)| *other)).collect(), text))
+        let first = if same_namespace(name, other) { describe_route(first) } else { "a route".to_owned() };
+        let (guard, other) = (describe_route(guard), describe_for(name, "service", other));
+        let text = format!(
+            "service {name}: {guard} does not protect {first} of {other}, which takes precedence{more}"
+        );
+        let others = open.iter().map(|(other, _)| *other).filter(|other| same_namespace(name, other));
+        Some((std::iter::once(name).chain(others).collect(), text))
     });
     gaps.collect()
 }

@@ -13,7 +13,7 @@ pub(crate) use warnings::ignored_labels_reason;
 pub use warnings::{cluster_warnings, service_warnings};
 
 use crate::http::{self, GATEWAY_PORTS, ServiceRoutes};
-use crate::model::{ContentKind, Protocol, Service, Settings, Task};
+use crate::model::{ContentKind, Protocol, Service, Settings, Task, same_namespace};
 use crate::state::State;
 use crate::time::Timestamp;
 use rswarm_routes::{EntryPoints, HostRule, Middleware, PathMatch, Redirect, Request, Route, Router};
@@ -120,8 +120,10 @@ impl<'a> RouteInspector<'a> {
         let ports = [false, true]
             .into_iter()
             .filter(|tls| route.entry_points.accept(*tls) && (*tls || !route.requires_tls()));
-        let port =
-            ports.map(|tls| self.port_problem(tls)).collect::<Option<Vec<_>>>().and_then(|mut all| all.pop());
+        let port = ports
+            .map(|tls| self.port_problem(service, tls))
+            .collect::<Option<Vec<_>>>()
+            .and_then(|mut all| all.pop());
         self.configuration_problem(route)
             .or(port)
             .or_else(outranked)
@@ -138,7 +140,7 @@ impl<'a> RouteInspector<'a> {
         let uses_tls = request.is_tls || first.is_none_or(is_upgraded);
         let last = if uses_tls { self.router.find(&secure).copied() } else { first };
         let (service, route) = last.or(first)?;
-        let port = [request.is_tls, uses_tls].into_iter().find_map(|tls| self.port_problem(tls));
+        let port = [request.is_tls, uses_tls].into_iter().find_map(|tls| self.port_problem(service, tls));
         let dead_end = last.is_none().then_some(RouteProblem::NoHttpsRoute);
         let certificate = || self.request_certificate_problem(request.host, route).filter(|_| uses_tls);
         let problem = port.or(dead_end).or_else(|| self.configuration_problem(route));
@@ -152,9 +154,10 @@ impl<'a> RouteInspector<'a> {
     }
 
     /// Why gateways cannot serve the HTTP or HTTPS port, if they cannot.
-    fn port_problem(&self, is_tls: bool) -> Option<RouteProblem> {
+    fn port_problem(&self, service: &Service, is_tls: bool) -> Option<RouteProblem> {
         let port = GATEWAY_PORTS[usize::from(is_tls)];
-        self.port_holders[usize::from(is_tls)].map(|it| RouteProblem::PortTaken(it.spec.name.clone(), port))
+        self.port_holders[usize::from(is_tls)]
+            .map(|it| RouteProblem::PortTaken(visible_name(service, it), port))
     }
 
     fn configuration_problem(&self, route: &Route) -> Option<RouteProblem> {
@@ -196,9 +199,14 @@ impl<'a> RouteInspector<'a> {
                 .router
                 .as_ref()
                 .map_or(format!("route {}", winner.rule), |it| format!("router {}", it.name));
+            let name = if same_namespace(&service.spec.name, &owner.spec.name) {
+                name
+            } else {
+                "route of another namespace".into()
+            };
             let bypassed = route.restricts_access() && !winner.restricts_access();
             let outranked =
-                (owner.id != service.id).then(|| RouteProblem::Outranked(owner.spec.name.clone()));
+                (owner.id != service.id).then(|| RouteProblem::Outranked(visible_name(service, owner)));
             bypassed.then_some(RouteProblem::Bypassed(name)).or(outranked).filter(|_| is_certain)
         });
         problems
@@ -255,18 +263,20 @@ impl<'a> RouteInspector<'a> {
             Middleware::ForwardAuth(auth) => auth.upstream.as_ref(),
             _ => None,
         });
-        let of_auth =
-            auth_servers.find_map(|(name, it)| self.task_problem(self.state.service_by_name(name)?, it.port));
+        let of_auth = auth_servers.find_map(|(name, it)| {
+            let server = self.state.service_by_name(name)?;
+            self.task_problem(server, visible_name(service, server), it.port)
+        });
         // A router that only redirects HTTP needs no task.
         let redirects = route.entry_points == EntryPoints::Http
             && route.middlewares.iter().any(|it| matches!(it, Middleware::Redirect { .. }));
         of_auth.or_else(|| {
-            self.task_problem(service, route.target.port).filter(|_| route.reaches_tasks() && !redirects)
+            self.task_problem(service, service.spec.name.clone(), route.target.port)
+                .filter(|_| route.reaches_tasks() && !redirects)
         })
     }
 
-    fn task_problem(&self, service: &Service, port: u16) -> Option<RouteProblem> {
-        let name = service.spec.name.clone();
+    fn task_problem(&self, service: &Service, name: String, port: u16) -> Option<RouteProblem> {
         let is_ready = |task: &&Task| task.is_wanted() && task.is_serving() && !self.state.is_lost(task);
         let ready: Vec<&Task> = self.state.tasks_of(service.id).map(AsRef::as_ref).filter(is_ready).collect();
         if service.spec.task.is_on_host() {
@@ -282,6 +292,12 @@ impl<'a> RouteInspector<'a> {
             is_closed.then_some(RouteProblem::ClosedPort(name, port))
         }
     }
+}
+
+/// The name of `other` in a message about `service`.
+fn visible_name(service: &Service, other: &Service) -> String {
+    let name = &other.spec.name;
+    if same_namespace(&service.spec.name, name) { name.clone() } else { "(in another namespace)".into() }
 }
 
 /// A sample host and path that match a route's rule and are unlikely to match any narrower rule.

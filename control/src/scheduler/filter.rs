@@ -62,6 +62,7 @@ const LISTED_DEVICES_MAX: usize = 8;
 /// is bound (`is_bound`), because it could not run anywhere else.
 pub(super) fn check_eligibility(
     capacity: &NodeCapacity,
+    service_name: &str,
     spec: &TaskSpec,
     is_bound: bool,
 ) -> Option<FilterFailure> {
@@ -76,6 +77,9 @@ pub(super) fn check_eligibility(
     }
     if node.description.shutting_down {
         return Some(FilterFailure::ShuttingDown);
+    }
+    if !level::node_supports_name(node, service_name) {
+        return Some(FilterFailure::Outdated(level::QUALIFIED_NAMES));
     }
     if !level::node_supports(node, spec) {
         return Some(FilterFailure::Outdated(level::required_by_task(spec)));

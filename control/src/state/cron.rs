@@ -2,7 +2,7 @@
 
 use super::{Change, State};
 use crate::ids::ServiceId;
-use crate::model::{CronJob, CronRun, CronRunState, EnvVar, Service, ServiceSpec};
+use crate::model::{CronJob, CronRun, CronRunState, EnvVar, Service, ServiceSpec, local_name};
 use crate::schedule::{self, Due, format_utc};
 use crate::time::WallTime;
 use std::sync::Arc;
@@ -51,8 +51,9 @@ impl CronJob {
             container.env.retain(|variable| variable.name != RUN_VARIABLE);
             container.env.push(EnvVar { name: RUN_VARIABLE.into(), value: key.clone() });
         }
-        for rule in task.placement.affinities.iter_mut().filter(|rule| rule.service == self.name) {
-            rule.service.clone_from(&run.name);
+        for rule in task.placement.affinities.iter_mut().filter(|rule| rule.service == local_name(&self.name))
+        {
+            local_name(&run.name).clone_into(&mut rule.service);
         }
         spec
     }

@@ -4,7 +4,7 @@ use super::{VolumeUse, anonymous_prefix, anonymous_volume_use, is_standalone, sl
 use crate::ids::NodeId;
 use crate::model::{
     Affinity, AffinityRule, Desired, Mount, Node, NodeStatus, OnNodeLoss, PortMode, Service, Slot, Task,
-    VolumeCopy, VolumeOrigin, VolumeScope, matching,
+    VolumeCopy, VolumeOrigin, VolumeScope, local_name, matching,
 };
 use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
@@ -275,6 +275,6 @@ fn is_present(state: &State, node: NodeId) -> bool {
 impl Affinity {
     /// Whether this is an anti-affinity rule that forbids running next to the tasks of this service.
     pub(crate) fn is_exclusion_of(&self, service: &str) -> bool {
-        self.rule == AffinityRule::Apart && self.weight.is_none() && self.service == service
+        self.rule == AffinityRule::Apart && self.weight.is_none() && self.service == local_name(service)
     }
 }

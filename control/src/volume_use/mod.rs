@@ -8,7 +8,7 @@ use crate::ids::NodeId;
 use crate::level;
 use crate::model::{
     Mode, Mount, Node, Observed, OnNodeLoss, PortMode, STACK_LABEL, Service, Slot, Step, Task, TaskSpec,
-    Volume, VolumeKind, VolumeScope, VolumeState,
+    Volume, VolumeKind, VolumeScope, VolumeState, sibling,
 };
 use crate::state::{Change, State};
 use crate::template::Placeholders;
@@ -98,7 +98,7 @@ pub(crate) fn anonymous_prefix(service: &Service, slot: Slot) -> Option<String> 
         Slot::Replica(number) => number,
         Slot::Node(_) => 0,
     };
-    Some(format!("{:016x}{generation:08x}{slot:08x}", service.id.0))
+    Some(sibling(&service.spec.name, &format!("{:016x}{generation:08x}{slot:08x}", service.id.0)))
 }
 
 /// Whether a task's slot has anonymous volumes that its next task takes over.
@@ -261,7 +261,8 @@ fn host_path_use(
         return None;
     }
     let stack = service.declaration.as_ref().map(|declaration| &declaration.owner);
-    let owner = stack.or_else(|| service.spec.labels.get(STACK_LABEL)).unwrap_or(service.workload_name());
+    let labeled = service.spec.labels.get(STACK_LABEL).map(|stack| sibling(&service.spec.name, stack));
+    let owner = stack.or(labeled.as_ref()).unwrap_or(service.workload_name());
     let path = placeholders.expand(source);
     let path = if path == "/" { &path } else { path.trim_end_matches('/') };
     // Scaling the service must not change the name that a slot uses.

@@ -3,7 +3,7 @@
 use super::volume_reports;
 use rswarm_containers::executor::Executor;
 use rswarm_containers::volume::{Error, VolumeStore};
-use rswarm_control::model::CopyLocation;
+use rswarm_control::model::{CopyLocation, sibling};
 use rswarm_control::volume_copies::CopyStep;
 use rswarm_proto::v1 as pb;
 
@@ -18,7 +18,8 @@ pub(super) fn remove(
 ) -> Result<pb::RemoveVolumesResponse, Error> {
     let mut response = pb::RemoveVolumesResponse::default();
     for volume in volumes.list()? {
-        if volume.spec.labels.get(OWNER_LABEL).is_none_or(|of| of != owner) || external.contains(&volume.name)
+        if volume.spec.labels.get(OWNER_LABEL).is_none_or(|of| sibling(&volume.name, of) != *owner)
+            || external.contains(&volume.name)
         {
             continue;
         }
@@ -34,7 +35,10 @@ pub(super) fn remove(
     }
     for copy in volumes.list_copies(&Default::default())?.into_values().flatten() {
         let is_own = || {
-            volumes.stale_labels(&copy.name, copy.generation).get(OWNER_LABEL).is_some_and(|of| of == owner)
+            volumes
+                .stale_labels(&copy.name, copy.generation)
+                .get(OWNER_LABEL)
+                .is_some_and(|of| sibling(&copy.name, of) == *owner)
         };
         if copy.location == CopyLocation::Stale
             && !needed.contains(&copy.name)

@@ -3,7 +3,7 @@
 use super::route_ports::TargetPorts;
 use rswarm_control::endpoints as cluster_table;
 use rswarm_control::ids::{NetworkId, NodeId, ServiceId};
-use rswarm_control::model::{Allow, Protocol};
+use rswarm_control::model::{Allow, Protocol, local_name};
 use rswarm_control::policy;
 use rswarm_netoverlay::table as overlay;
 use std::collections::BTreeMap;
@@ -48,6 +48,7 @@ pub fn to_overlay_table(
             mtu: u16::try_from(entry.network.mtu).unwrap_or(1400),
             internal: entry.network.internal,
             isolated: entry.network.isolated,
+            shared: !entry.network.shared_with.is_empty(),
         });
         let mut names: BTreeMap<Ipv4Addr, Vec<String>> = BTreeMap::new();
         let mut service_names: BTreeMap<ServiceId, Arc<str>> = BTreeMap::new();
@@ -57,7 +58,7 @@ pub fn to_overlay_table(
                 entry.routes.get(&it.address).is_some_and(|to| to.dns_names.is_empty())
             };
             for cluster_table::Backend { address, slot, .. } in service.backends.iter().filter(is_unnamed) {
-                let name = &service.name;
+                let name = local_name(&service.name);
                 names.insert(*address, vec![format!("{name}.{slot}"), format!("{slot}.{name}")]);
             }
             service_names.insert(service.service, service.name.as_str().into());

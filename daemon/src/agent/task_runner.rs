@@ -13,10 +13,13 @@ use rswarm_containers::executor::{self, ContainerRequest, Executor};
 use rswarm_containers::image::{self, ImageConfig, Reference, RegistrySettings, Store};
 use rswarm_containers::volume::{self, VolumePin, VolumeStore};
 use rswarm_control::assignment::AssignedTask;
-use rswarm_control::ids::{PayloadId, TaskId};
+use rswarm_control::ids::TaskId;
 use rswarm_control::liveness::LEASE_GRACE;
-use rswarm_control::model::{ContainerSpec, Mount, Propagation, STACK_LABEL, signal_number};
+use rswarm_control::model::{
+    ContainerSpec, Mount, Propagation, STACK_LABEL, local_name, namespace_of, signal_number,
+};
 use rswarm_control::template::Placeholders;
+use rswarm_control::volume_copies::MoveImage;
 use rswarm_control::worker::Observation;
 use rswarm_netoverlay::table::NetworkId;
 use rswarm_netoverlay::{AttachRequest, Overlay};
@@ -97,7 +100,13 @@ impl TaskRunner {
         };
         // Open the payloads first: an update may remove them from the assignment during the pull.
         let payloads = self.open_payloads(task)?;
-        let image = self.pull(&spec.image, spec.image_digest.as_deref(), task.registry_credential).await?;
+        let wanted = MoveImage {
+            image: spec.image.clone(),
+            digest: spec.image_digest.clone(),
+            uses_private_images: spec.uses_private_images,
+            registry_credential: task.registry_credential,
+        };
+        let image = self.pull(&task.service_name, &wanted).await?;
         let (store, holder, held) = (self.images.clone(), image_lease_holder(&id), image.clone());
         let (config, lower) = run_blocking(move || {
             store.acquire_lease(&holder, &held)?;
@@ -271,24 +280,25 @@ impl TaskRunner {
         Ok(removed.await.context("the volume store panicked")??)
     }
 
-    /// Returns the image, pulling it if this machine does not have it yet.
-    pub async fn pull(
-        &self,
-        image: &str,
-        digest: Option<&str>,
-        credential: Option<PayloadId>,
-    ) -> Result<image::Image> {
+    /// Returns the image, pulling it if this machine does not have it yet. `user` names a service or a volume.
+    pub async fn pull(&self, user: &str, wanted: &MoveImage) -> Result<image::Image> {
+        let MoveImage { image, digest, uses_private_images, registry_credential } = wanted;
         let reference: Reference = image.parse().map_err(|error| anyhow!("{error}"))?;
         let reference = match digest {
             Some(digest) => reference.pinned_to(digest.parse().map_err(|error| anyhow!("{error}"))?),
             None => reference,
         };
-        let (store, name) = (self.images.clone(), reference.to_string());
-        if let Ok(image) = run_blocking(move || store.resolve(&name)).await {
+        let namespace = rswarm_control::images::image_namespace(user, *uses_private_images);
+        let images = self.images.in_namespace(namespace);
+        let (store, name) = (images.clone(), reference.to_string());
+        let may_be_private = *uses_private_images || reference.digest().is_some();
+        let resolve = if may_be_private { Store::resolve } else { Store::resolve_shared };
+        if let Ok(image) = run_blocking(move || resolve(&store, &name)).await {
             return Ok(image);
         }
-        let registries = self.registries_for(credential, &reference);
-        Ok(self.images.pull(&reference, &registries, |_| {}).await?)
+        let registries = self.registries_for(*registry_credential, &reference);
+        let registries = crate::registry_credentials::for_namespace(&registries, namespace);
+        Ok(images.pull(&reference, &registries, |_| {}).await?)
     }
 
     /// Reconnects a container that an earlier daemon started to its networks and its DNS server.
@@ -373,7 +383,7 @@ impl TaskRunner {
         let machine = crate::machine::hostname();
         let placeholders = Placeholders::new(task, &self.node, &machine);
         let declared = image_volume_mounts(config, spec, request)?;
-        let mut holds = Vec::new();
+        let (mut holds, is_restricted) = (Vec::new(), spec.options.restricts_volumes);
         for mount in spec.mounts.iter().chain(&declared) {
             let Mount::Volume { source, target, read_only, no_copy, spec, upload, .. } = mount else {
                 continue;
@@ -390,8 +400,15 @@ impl TaskRunner {
                 source.is_empty() && !prefix.is_empty() && spec.options.is_empty() && !read_only;
             let name = (!source.is_empty()).then(|| placeholders.expand(source));
             let name = name.or_else(|| is_persistent.then(|| volume::slot_volume_name(prefix, target)));
+            let namespace = namespace_of(&task.service_name).to_owned();
             let mut permit = None;
             if let Some(name) = &name {
+                if namespace_of(name) != namespace {
+                    bail!(
+                        "invalid volume name `{}`: it is outside namespace {namespace}",
+                        name.escape_debug()
+                    );
+                }
                 // A file system that an administrator has mounted there may hang, and must not block the store's lock.
                 await_paths(vec![volumes.data_path(name)?], progress).await;
                 permit = Some(
@@ -413,11 +430,12 @@ impl TaskRunner {
                 spec.labels.insert(STACK_LABEL.to_owned(), stack.clone());
             }
             let container = request.id.clone();
+            let restricted = (is_restricted && !source.is_empty()).then(|| spec.clone());
             let now = crate::clock::now().0;
             let ready = crate::background::spawn_blocking(move || {
                 let (at, image) = ((&*container, &*at), (!no_copy).then_some(&layers[..]));
                 match name {
-                    None => volumes.prepare_anonymous(&spec, at, image, now),
+                    None => volumes.prepare_anonymous(&namespace, &spec, at, image, now),
                     Some(name) => {
                         let new = (now, permit.as_ref().map_or(0, |permit| permit.generation));
                         volumes
@@ -427,6 +445,17 @@ impl TaskRunner {
                 }
             });
             let (name, mut source, hold) = ready.await.context("the volume store panicked")??;
+            if let Some(declared) = restricted {
+                let (volumes, name) = (self.volumes.clone(), name.clone());
+                let found = crate::background::spawn_blocking(move || volumes.get(&name));
+                let found = found.await.context("the volume store panicked")??;
+                rswarm_control::host_access::check_mounted_volume(
+                    &found.name,
+                    &declared,
+                    !found.spec.options.is_empty(),
+                )
+                .map_err(anyhow::Error::msg)?;
+            }
             if let Some(upload) = upload {
                 source = self.prepare_merge(task, (&name, upload), source, progress).await?;
             }
@@ -450,7 +479,7 @@ impl TaskRunner {
         placeholders: &Placeholders<'_>,
     ) -> Vec<String> {
         let identity = [
-            ("RSWARM_SERVICE", task.service_name.clone()),
+            ("RSWARM_SERVICE", local_name(&task.service_name).to_owned()),
             ("RSWARM_SLOT", task.slot.to_string()),
             ("RSWARM_TASK", task.id.to_string()),
             ("RSWARM_NODE", crate::machine::hostname()),

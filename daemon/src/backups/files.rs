@@ -6,7 +6,7 @@ use pb::repository_response::{Failure, File};
 use rswarm_backup::{DirectoryStorage, Storage as _};
 use rswarm_containers::host_path;
 use rswarm_control::disk::{DiskUsage, Thresholds};
-use rswarm_control::model::is_volume_name;
+use rswarm_control::model::{file_name_of, is_volume_name};
 use rswarm_proto::v1 as pb;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -71,7 +71,7 @@ impl LocalRepositories {
 pub(super) fn repository_path(volume: &str) -> io::Result<String> {
     match volume {
         "" => Ok("cluster".into()),
-        _ if is_volume_name(volume) => Ok(format!("{VOLUMES_DIR}/{volume}")),
+        _ if is_volume_name(volume) => Ok(format!("{VOLUMES_DIR}/{}", file_name_of(volume))),
         _ => Err(io::Error::new(ErrorKind::InvalidInput, "invalid volume name")),
     }
 }

@@ -12,7 +12,7 @@ use prost::Message as _;
 use rswarm_control::backups::{Credentials, Destination, SnapshotInfo};
 use rswarm_control::disk::Thresholds;
 use rswarm_control::ids::NodeId;
-use rswarm_control::model::{BackupSpec, StoredSnapshot, is_volume_name};
+use rswarm_control::model::{BackupSpec, StoredSnapshot, is_volume_name, name_of_file};
 use rswarm_control::time::WallTime;
 use rswarm_proto::v1 as pb;
 use std::path::{Path, PathBuf};
@@ -86,6 +86,7 @@ impl Repository {
                 listed.files.into_iter().map(|file| file.path).collect()
             }
         };
+        volumes.iter_mut().for_each(|name| *name = name_of_file(name));
         volumes.retain(|name| is_volume_name(name));
         volumes.sort();
         Ok(volumes)

@@ -75,7 +75,13 @@ mod tests {
         for length in [1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES] {
             let whole: Vec<u8> = (0..length).map(|index| index as u8).collect();
             let bytes = RedactedBytes(whole.as_slice().into());
-            let payload = Payload { id: PayloadId(7), number: 7, added_at: Timestamp(1), bytes };
+            let payload = Payload {
+                id: PayloadId(7),
+                number: 7,
+                added_at: Timestamp(1),
+                bytes,
+                uploader: String::new(),
+            };
             let all: Vec<pb::PayloadChunk> =
                 (0..count(&payload)).map(|index| encode_chunk(&payload, index)).collect();
             assert_eq!(all.iter().flat_map(|chunk| chunk.bytes.to_vec()).collect::<Vec<u8>>(), whole);

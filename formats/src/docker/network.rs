@@ -57,6 +57,8 @@ pub fn network_struct(network: &Network) -> Struct {
         .with("IPAM", ipam)
         .with("Internal", network.internal)
         .with("Isolated", network.isolated)
+        .with_nonempty("OfferedTo", Vec::from_iter(network.offered_to.iter().cloned()))
+        .with_nonempty("SharedWith", Vec::from_iter(network.shared_with.iter().cloned()))
         .with("Attachable", network.attachable)
         .with("Ingress", false)
         .with("Options", Value::Map(options.into_iter().collect()))

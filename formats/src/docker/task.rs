@@ -175,6 +175,8 @@ mod tests {
             isolated: false,
             declaration: None,
             ip_range: None,
+            offered_to: Default::default(),
+            shared_with: Default::default(),
         };
         let networks = BTreeMap::from([(network.id, network)]);
         serde_json::from_str(&render_task(sample, None, &networks).to_json()).expect("it is JSON")

@@ -1,7 +1,7 @@
 //! Mounts in containers.
 
 use super::{parse_bytes, parse_permission_bits, split_fields};
-use rswarm_control::model::{Mount, Propagation, VolumeScope, VolumeSpec};
+use rswarm_control::model::{Mount, Propagation, VolumeScope, VolumeSpec, local_name};
 use rswarm_control::spelling::sanitize_for_display;
 
 const KEYS: &str = "type, source, target, readonly, scope, bind-propagation, tmpfs-size, tmpfs-mode, tmpfs-exec, \
@@ -70,7 +70,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
         Some("volume") | None => {
             // As in Docker, a volume without a name belongs to one task.
             let source = source.unwrap_or_default();
-            if source.contains('/') {
+            if local_name(&source).contains('/') {
                 return Err(format!("`{source}` is not a valid volume name; a path needs type=bind"));
             }
             spec.file_system()?;

@@ -56,6 +56,8 @@ fn network() -> Network {
         isolated: false,
         declaration: None,
         ip_range: None,
+        offered_to: Default::default(),
+        shared_with: Default::default(),
     }
 }
 

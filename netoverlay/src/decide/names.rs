@@ -1,6 +1,8 @@
 //! Resolves containers' DNS queries against the table. The container's own names take precedence, then those of its
 //! stack, then service names before task names, then its networks in order. Any other name is forwarded to the host's
 //! DNS servers.
+//!
+//! A container resolves only the names of its own namespace. On a shared network, `web.shop` is `web` in `shop`.
 
 use std::{
     collections::HashMap,
@@ -53,6 +55,8 @@ struct NetworkNames {
     network: Network,
     addresses: HashMap<String, Vec<NameEntry>>,
     names: HashMap<Ipv4Addr, String>,
+    /// The namespace of each virtual IP, and of each task whose service is known.
+    namespaces: HashMap<Ipv4Addr, Arc<str>>,
     /// The stack of each task that belongs to a stack, by task address.
     stacks: HashMap<Ipv4Addr, Arc<str>>,
 }
@@ -60,9 +64,16 @@ struct NetworkNames {
 /// The addresses that one stack has for a name.
 #[derive(Debug, Clone)]
 struct NameEntry {
-    stack: Option<Arc<str>>,
+    owner: Owner,
     is_task_name: bool,
     addresses: Vec<Ipv4Addr>,
+}
+
+/// The namespace and stack of a service.
+#[derive(Debug, Clone, PartialEq)]
+struct Owner {
+    namespace: Arc<str>,
+    stack: Option<Arc<str>>,
 }
 
 /// A table, compiled for looking up names.
@@ -84,31 +95,40 @@ impl NameTable {
                         network: network.clone(),
                         addresses: HashMap::new(),
                         names: HashMap::new(),
+                        namespaces: HashMap::new(),
                         stacks: HashMap::new(),
                     },
                 )
             })
             .collect();
-        let mut stacks: HashMap<&str, Arc<str>> = HashMap::new();
+        let mut owners: HashMap<&str, Owner> = HashMap::new();
         for service in &table.services {
             let Some(net) = nets.get_mut(&service.network) else { continue };
             let stack = Some(&*service.stack).filter(|stack| !stack.is_empty()).map(Arc::from);
-            stacks.extend(stack.clone().map(|stack| (service.name.as_str(), stack)));
+            let (namespace, local) = split_namespace(&service.name);
+            let owner = Owner { namespace: namespace.into(), stack };
             let entry = service.vip.map_or_else(|| service.backends.clone(), |vip| vec![vip]);
-            for name in std::iter::once(&service.name).chain(&service.aliases) {
-                net.add(name, stack.as_ref(), false, &entry);
-                net.add(&format!("tasks.{name}"), stack.as_ref(), false, &service.backends);
+            for name in std::iter::once(local).chain(service.aliases.iter().map(String::as_str)) {
+                net.add(name, &owner, false, &entry);
+                net.add(&format!("tasks.{name}"), &owner, false, &service.backends);
             }
             if let Some(vip) = service.vip {
-                net.names.insert(vip, service.name.clone());
+                net.names.insert(vip, local.to_owned());
+                net.namespaces.insert(vip, owner.namespace.clone());
             }
+            owners.insert(&service.name, owner);
         }
         for endpoint in &table.endpoints {
             let Some(net) = nets.get_mut(&endpoint.network) else { continue };
-            let stack = endpoint.service.as_deref().and_then(|service| stacks.get(service));
-            net.stacks.extend(stack.map(|stack| (endpoint.address, stack.clone())));
+            let known = endpoint.service.as_deref().and_then(|service| owners.get(service));
+            net.namespaces.extend(known.map(|owner| (endpoint.address, owner.namespace.clone())));
+            let owner = known.cloned().unwrap_or_else(|| Owner {
+                namespace: split_namespace(&net.network.name).0.into(),
+                stack: None,
+            });
+            net.stacks.extend(owner.stack.clone().map(|stack| (endpoint.address, stack)));
             for name in &endpoint.names {
-                net.add(name, stack, true, &[endpoint.address]);
+                net.add(name, &owner, true, &[endpoint.address]);
             }
             if let Some(name) = endpoint.names.first() {
                 net.names.insert(endpoint.address, name.clone());
@@ -143,7 +163,12 @@ impl NameTable {
         let nets = || networks.iter().filter_map(|(id, _)| self.nets.get(id));
         if query.query_type() == RecordType::PTR {
             let Some(address) = parse_reverse_name(query.name()) else { return Resolution::Forward };
-            let name = nets().find_map(|net| net.names.get(&address));
+            let own = self.namespace_of(networks);
+            let name = nets().find_map(|net| {
+                let name = net.names.get(&address)?;
+                let other = net.namespaces.get(&address).filter(|namespace| Some(&***namespace) != own);
+                Some(other.map_or_else(|| name.clone(), |namespace| format!("{name}.{namespace}")))
+            });
             return match name.and_then(|name| Name::from_utf8(name).ok()) {
                 Some(mut name) => {
                     name.set_fqdn(true);
@@ -176,20 +201,46 @@ impl NameTable {
         finish(&request, ResponseCode::NoError, records, transport)
     }
 
+    /// The namespace of a container with these addresses. If its service is gone, only an unshared network shows it.
+    fn namespace_of(&self, networks: &[(NetworkId, Ipv4Addr)]) -> Option<&str> {
+        let nets = || networks.iter().filter_map(|(id, address)| Some((self.nets.get(id)?, address)));
+        let known =
+            nets().find_map(|(net, address)| net.namespaces.get(address)).map(|namespace| &**namespace);
+        known.or_else(|| {
+            nets().find(|(net, _)| !net.network.shared).map(|(net, _)| split_namespace(&net.network.name).0)
+        })
+    }
+
     /// The addresses of a name, for a container with these addresses.
     fn find(&self, networks: &[(NetworkId, Ipv4Addr)], name: &str) -> Option<Vec<Ipv4Addr>> {
+        self.namespace_of(networks).and_then(|own| self.find_in(networks, own, name)).or_else(|| {
+            let (name, namespace) = name.rsplit_once('.')?;
+            let shared =
+                networks.iter().filter(|(id, _)| self.nets.get(id).is_some_and(|net| net.network.shared));
+            // The container's own names and stack have no precedence here.
+            self.find_in(&Vec::from_iter(shared.map(|(id, _)| (*id, Ipv4Addr::UNSPECIFIED))), namespace, name)
+        })
+    }
+
+    fn find_in(
+        &self,
+        networks: &[(NetworkId, Ipv4Addr)],
+        namespace: &str,
+        name: &str,
+    ) -> Option<Vec<Ipv4Addr>> {
         let nets = || networks.iter().filter_map(|(id, address)| Some((self.nets.get(id)?, address)));
         let is_self = |(net, address): &(&NetworkNames, &Ipv4Addr)| {
-            net.entries(name).iter().any(|it| it.is_task_name && it.addresses.contains(address))
+            net.entries(namespace, name).any(|it| it.is_task_name && it.addresses.contains(address))
         };
         if let Some((_, address)) = nets().find(is_self) {
             return Some(vec![*address]);
         }
         let own = nets().find_map(|(net, address)| net.stacks.get(address));
         let ranked = nets().enumerate().flat_map(|(position, (net, _))| {
-            let rank =
-                move |it: &NameEntry| (own.is_none() || it.stack.as_ref() != own, it.is_task_name, position);
-            net.entries(name).iter().map(move |entry| (rank(entry), &entry.addresses))
+            let rank = move |it: &NameEntry| {
+                (own.is_none() || it.owner.stack.as_ref() != own, it.is_task_name, position)
+            };
+            net.entries(namespace, name).map(move |entry| (rank(entry), &entry.addresses))
         });
         let ranked: Vec<_> = ranked.collect();
         let best = ranked.iter().map(|(rank, _)| rank).min()?;
@@ -205,26 +256,36 @@ impl NameTable {
 }
 
 impl NetworkNames {
-    fn add(&mut self, name: &str, stack: Option<&Arc<str>>, is_task_name: bool, addresses: &[Ipv4Addr]) {
+    fn add(&mut self, name: &str, owner: &Owner, is_task_name: bool, addresses: &[Ipv4Addr]) {
         let entries = self.addresses.entry(key(name)).or_default();
-        match entries.iter_mut().find(|it| it.stack.as_ref() == stack && it.is_task_name == is_task_name) {
+        match entries.iter_mut().find(|it| it.owner == *owner && it.is_task_name == is_task_name) {
             Some(existing) => {
                 let new: Vec<_> =
                     addresses.iter().filter(|it| !existing.addresses.contains(it)).copied().collect();
                 existing.addresses.extend(new);
             }
             None => {
-                entries.push(NameEntry { stack: stack.cloned(), is_task_name, addresses: addresses.to_vec() })
+                entries.push(NameEntry { owner: owner.clone(), is_task_name, addresses: addresses.to_vec() })
             }
         }
     }
 
     /// The entries for a name, which may have the network's name as a suffix.
-    fn entries(&self, name: &str) -> &[NameEntry] {
-        let short =
-            || name.rsplit_once('.').filter(|(_, last)| last.eq_ignore_ascii_case(&self.network.name));
-        self.addresses.get(name).or_else(|| self.addresses.get(short()?.0)).map_or(&[], Vec::as_slice)
+    fn entries<'a>(
+        &'a self,
+        namespace: &'a str,
+        name: &str,
+    ) -> impl Iterator<Item = &'a NameEntry> + use<'a> {
+        let is_in_namespace = move |entry: &&NameEntry| *entry.owner.namespace == *namespace;
+        let (_, network) = split_namespace(&self.network.name);
+        let short = || name.rsplit_once('.').filter(|(_, last)| last.eq_ignore_ascii_case(network));
+        let exact = self.addresses.get(name).filter(|entries| entries.iter().any(|it| is_in_namespace(&it)));
+        exact.or_else(|| self.addresses.get(short()?.0)).into_iter().flatten().filter(is_in_namespace)
     }
+}
+
+fn split_namespace(name: &str) -> (&str, &str) {
+    name.split_once('/').unwrap_or(("default", name))
 }
 
 /// A SERVFAIL response.
@@ -367,6 +428,52 @@ mod tests {
                 (reply.metadata.response_code, reply.answers.iter().map(|r| r.data.to_string()).collect())
             }
             other => (ResponseCode::Refused, vec![format!("{other:?}")]),
+        }
+    }
+
+    #[test]
+    fn namespaces_on_a_shared_network_cannot_take_over_each_others_names() {
+        let at = |last| Ipv4Addr::new(10, 50, 1, last);
+        let members = [(2, "web", "api"), (3, "shop/web", "api"), (4, "blog/db", "web.shop")];
+        let endpoints = members.map(|(last, name, _)| Endpoint {
+            service: Some(name.into()),
+            ..Endpoint::new(net(BLUE), [10, 50, 1, last], NodeId::new("a"))
+        });
+        let services = members.map(|(last, name, alias)| Service {
+            network: net(BLUE),
+            name: name.into(),
+            aliases: vec![alias.into()],
+            stack: "app".into(),
+            vip: None,
+            client_affinity: false,
+            backends: vec![at(last)],
+            draining: vec![],
+            access: Access::Open,
+        });
+        let networks = vec![Network { shared: true, ..Network::new(net(BLUE), [10, 50, 1, 0], 24) }];
+        let table = NameTable::new(&Table {
+            networks,
+            endpoints: endpoints.into(),
+            services: services.into(),
+            ..Table::default()
+        });
+        for (client, name, expected) in [
+            (2, "web", Some(2)),
+            (2, "api", Some(2)),
+            (2, "web.shop", Some(3)),
+            (2, "tasks.api.shop", Some(3)),
+            (2, "db", None),
+            (3, "api", Some(3)),
+            (3, "web.default", Some(2)),
+            (4, "web", None),
+            (4, "web.shop", Some(4)),
+            (9, "web", None),
+        ] {
+            assert_eq!(
+                table.find(&[(net(BLUE), at(client))], name),
+                expected.map(|last| vec![at(last)]),
+                "{name} from {client}"
+            );
         }
     }
 

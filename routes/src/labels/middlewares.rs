@@ -40,6 +40,11 @@ pub(super) struct ResolvedMiddlewares {
 }
 
 impl MiddlewareDefinition {
+    /// Whether the middleware sends requests to this forward auth URL.
+    pub fn authorizes_at(&self, url: &str) -> bool {
+        self.steps.iter().any(|step| matches!(step, Middleware::ForwardAuth(auth) if auth.address == url))
+    }
+
     pub(super) fn blocked(name: &str, reason: &str) -> Self {
         Self { steps: vec![Middleware::Blocked(format!("middleware {name}: {reason}"))], ..Self::default() }
     }

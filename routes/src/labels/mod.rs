@@ -1,9 +1,10 @@
 //! Parses Traefik labels into routes. An ignored label causes a warning. Security-relevant labels fail closed: if such
 //! a label cannot be applied, the requests that it might have protected are blocked.
 //!
-//! Middlewares are cluster-wide: any service can use a middleware defined in another service's labels.
+//! Middlewares are shared within a namespace: any service can use a middleware defined in another service's labels.
 
 mod access;
+mod claims;
 mod constraints;
 mod headers;
 mod middlewares;
@@ -13,6 +14,7 @@ mod rule;
 mod services;
 mod syntax;
 
+pub use claims::claimed_hosts;
 pub use constraints::satisfies;
 pub(crate) use headers::is_framing_header;
 pub use middlewares::MiddlewareDefinition;
@@ -88,7 +90,7 @@ pub fn forward_auth_urls(labels: &Labels) -> impl Iterator<Item = &str> {
     labels.iter().filter(move |(label, _)| is_address(label)).map(|(_, url)| url.trim())
 }
 
-/// The middlewares that services define for the whole cluster. If two services define a name differently, other
+/// The middlewares that services define for each other. If two services define a name differently, other
 /// services' routes that use it are blocked, because one of the definitions might not require a password.
 pub fn shared_middlewares<'a>(services: impl IntoIterator<Item = &'a Labels>) -> Definitions {
     let mut shared = Definitions::new();
@@ -100,6 +102,17 @@ pub fn shared_middlewares<'a>(services: impl IntoIterator<Item = &'a Labels>) ->
         }
     }
     shared
+}
+
+/// The definitions of these middlewares, and of those that they chain to.
+pub fn select_middlewares(names: &[String], shared: &Definitions) -> Definitions {
+    let selected = std::cell::RefCell::new(Definitions::new());
+    middlewares::resolve(names, "", |name| {
+        let definition = shared.get(name)?;
+        selected.borrow_mut().insert(name.to_owned(), definition.clone());
+        Some(definition)
+    });
+    selected.into_inner()
 }
 
 /// The reason why a middleware of the cluster cannot be used, if there is one.

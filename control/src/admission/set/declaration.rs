@@ -47,7 +47,7 @@ pub(super) fn new_declaration(set: &DeclaredSet, fields: &BTreeSet<String>) -> D
 }
 
 /// Checks that an object does not belong to another owner.
-pub(super) fn check_ownership(owner: Option<&str>, set: &DeclaredSet) -> Result<(), Rejection> {
+pub(super) fn check_ownership(owner: Option<String>, set: &DeclaredSet) -> Result<(), Rejection> {
     match owner {
         Some(owner) if owner != set.owner => {
             Err(Rejection::FailedPrecondition(format!("it belongs to {owner}; remove it from there first")))

@@ -28,7 +28,7 @@ pub use warnings::set_warnings;
 
 use super::{AdmissionResult, DataPolicy, Rejection, RequestResult, validate};
 use crate::ids::ServiceId;
-use crate::model::{DeclaredService, DeclaredSet};
+use crate::model::{DeclaredService, DeclaredSet, QualifiedName, local_name};
 use crate::spelling::sanitize_for_display;
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
@@ -42,8 +42,9 @@ pub const OBJECTS_MAX: usize = 1_000;
 const ORIGIN_BYTES_MAX: usize = 512;
 
 pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: Timestamp) -> AdmissionResult {
-    check(state, set)?;
-    let (mut set, has_rollouts) = (set.clone(), state.feature_level() >= level::ROLLOUTS);
+    let mut set = super::references::qualify_set(state, set)?;
+    check(state, &set)?;
+    let has_rollouts = state.feature_level() >= level::ROLLOUTS;
     if !set.recreates.is_empty() || set.ignores_dependencies || set.prune && !set.keep.is_empty() {
         support::has_level(state, level::ROLLOUTS)?;
     }
@@ -60,6 +61,7 @@ pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: T
 /// Reapplies the apply set of an earlier release. Fields that it does not declare are unchanged. Updates do not wait
 /// for dependencies, because an older migration often fails on a newer database.
 pub(super) fn rollback(state: &State, owner: &str, to: Option<u64>, now: Timestamp) -> AdmissionResult {
+    let owner = QualifiedName::normalize(owner);
     let former = find_release(state, owner, to)?;
     let mut set = super::uploads::rollback_set(state, release::for_rollback(state, former));
     if former.index == 0 && set.compose.is_none() {
@@ -76,6 +78,7 @@ pub(super) fn rollback(state: &State, owner: &str, to: Option<u64>, now: Timesta
 /// Removes all objects of an owner, including those created with the Docker CLI.
 pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> AdmissionResult {
     support::check_stacks(state)?;
+    let owner = QualifiedName::normalize(owner);
     let (owned, is_released) = (OwnedObjects::for_owner(state, owner), !state.releases_of(owner).is_empty());
     if owned.is_empty() && !is_released {
         return Err(Rejection::NotFound(format!("nothing is deployed under the name {owner}")));
@@ -178,7 +181,7 @@ fn coalesce_updates(before: &State, changes: Vec<Change>) -> Vec<Change> {
 
 fn check(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {
     support::check_stacks(state)?;
-    validate::name("stack", &set.owner)?;
+    validate::name("stack", local_name(&set.owner))?;
     if set.origin.len() > ORIGIN_BYTES_MAX {
         return validate::invalid(format!("origin: must not exceed {ORIGIN_BYTES_MAX} bytes"));
     }
@@ -211,7 +214,7 @@ fn check(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {
 fn check_cron_jobs(set: &DeclaredSet) -> Result<(), Rejection> {
     let specs = || set.services.iter().map(|service| &service.spec);
     for name in set.cron_jobs.keys() {
-        validate::name("cron job", name)?;
+        validate::name("cron job", local_name(name))?;
         if specs().all(|spec| spec.name != *name) {
             return validate::invalid(format!("cron job {name} has no template among the services"));
         }

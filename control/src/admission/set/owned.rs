@@ -2,7 +2,7 @@
 
 use crate::model::{
     BackupPolicy, Content, ContentKind, CronJob, Declaration, DeclaredSet, Labels, Network, STACK_LABEL,
-    Service, ServiceSpec,
+    Service, ServiceSpec, sibling,
 };
 use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,23 +28,25 @@ pub struct OwnedObjects {
 pub fn objects_by_owner(state: &State) -> BTreeMap<String, OwnedObjects> {
     let mut owners = BTreeMap::<String, OwnedObjects>::new();
     for service in state.services().filter(|service| service.run_of.is_none()) {
-        if let Some(owner) = resolve_owner(service.declaration.as_ref(), &service.spec.labels) {
-            owners.entry(owner.to_owned()).or_default().services.push(service.clone());
+        if let Some(owner) =
+            resolve_owner(&service.spec.name, service.declaration.as_ref(), &service.spec.labels)
+        {
+            owners.entry(owner).or_default().services.push(service.clone());
         }
     }
     for network in state.networks() {
-        if let Some(owner) = resolve_owner(network.declaration.as_ref(), &network.labels) {
-            owners.entry(owner.to_owned()).or_default().networks.push(network.clone());
+        if let Some(owner) = resolve_owner(&network.name, network.declaration.as_ref(), &network.labels) {
+            owners.entry(owner).or_default().networks.push(network.clone());
         }
     }
     for content in state.contents() {
-        if let Some(owner) = resolve_owner(content.declaration.as_ref(), &content.labels) {
-            owners.entry(owner.to_owned()).or_default().contents.push(content.clone());
+        if let Some(owner) = resolve_owner(&content.name, content.declaration.as_ref(), &content.labels) {
+            owners.entry(owner).or_default().contents.push(content.clone());
         }
     }
     for cron in state.cron_jobs() {
-        if let Some(owner) = resolve_owner(cron.declaration.as_ref(), &cron.job.labels) {
-            owners.entry(owner.to_owned()).or_default().cron_jobs.push(cron.clone());
+        if let Some(owner) = resolve_owner(&cron.name, cron.declaration.as_ref(), &cron.job.labels) {
+            owners.entry(owner).or_default().cron_jobs.push(cron.clone());
         }
     }
     for policy in state.backup_policies() {
@@ -123,10 +125,14 @@ fn mounts(spec: &ServiceSpec, volume: &str) -> bool {
 }
 
 /// The owner of an object with this declaration and these labels.
-pub(super) fn resolve_owner<'a>(declaration: Option<&'a Declaration>, labels: &'a Labels) -> Option<&'a str> {
+pub(super) fn resolve_owner(
+    name: &str,
+    declaration: Option<&Declaration>,
+    labels: &Labels,
+) -> Option<String> {
     match declaration {
         Some(Declaration { abandoned: true, .. }) => None,
-        Some(declaration) => Some(&declaration.owner),
-        None => labels.get(STACK_LABEL).map(String::as_str).filter(|owner| !owner.is_empty()),
+        Some(declaration) => Some(declaration.owner.clone()),
+        None => labels.get(STACK_LABEL).filter(|owner| !owner.is_empty()).map(|owner| sibling(name, owner)),
     }
 }

@@ -3,7 +3,9 @@
 use super::super::Rejection;
 use super::{DeclaredSet, Done, OwnedObjects, object_outcomes};
 use crate::ids::{ContentId, PayloadId};
-use crate::model::{ContentKind, ContentSpec, DeclaredService, Release, ReleaseOutcome, ServiceSpec};
+use crate::model::{
+    ContentKind, ContentSpec, DeclaredService, Release, ReleaseOutcome, ServiceSpec, same_namespace,
+};
 use crate::state::State;
 use crate::time::Timestamp;
 use crate::{hidden, level};
@@ -195,7 +197,9 @@ fn pin_versions(state: &State, declared: &BTreeSet<(ContentKind, String)>, spec:
     let containers = &mut Arc::make_mut(&mut spec.task).containers;
     for (kind, file) in containers.iter_mut().flat_map(|container| container.options.content_files_mut()) {
         let content = state.content(file.content).or_else(|| state.content_by_name(kind, &file.name));
-        let Some(content) = content else { continue };
+        let Some(content) = content.filter(|content| same_namespace(&content.name, &spec.name)) else {
+            continue;
+        };
         if declared.contains(&(kind, content.name.clone())) {
             (file.content, file.version, file.payload) = (ContentId::default(), 0, PayloadId::default());
             file.name.clone_from(&content.name);

@@ -44,7 +44,7 @@ pub(super) fn declare_cron_job(
     compose::apply_defaults(state, set, fields, &mut job);
     attachment::attach_declared(state, &declared.networks, &mut job)?;
     if let Some(former) = former {
-        check_ownership(resolve_owner(last, &former.job.labels), set)?;
+        check_ownership(resolve_owner(&former.name, last, &former.job.labels), set)?;
         keep_undeclared(&mut job, fields, &former.job, last);
     }
     unless_unchanged(last, declaration, |declaration| {

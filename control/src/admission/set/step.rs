@@ -169,7 +169,7 @@ fn declare_network(
         }
         return Ok(changes);
     };
-    check_ownership(resolve_owner(network.declaration.as_ref(), &network.labels), set)?;
+    check_ownership(resolve_owner(&spec.name, network.declaration.as_ref(), &network.labels), set)?;
     if let Some((what, has, requested)) = immutable_conflict(network, spec) {
         let help = match &network.declaration {
             Some(declaration) if declaration.abandoned => {
@@ -182,7 +182,7 @@ fn declare_network(
         )));
     }
     let (mut changes, _) = network::update(state, &network.id.to_string(), spec.isolated)?;
-    if state.cluster().is_some_and(|cluster| cluster.default_network == network.id) {
+    if network.is_default() {
         // Any service can join this network, so it belongs to no apply set and is never removed.
         return Ok(changes);
     }
@@ -230,7 +230,7 @@ fn declare_content(
         }
         return Ok(changes);
     };
-    check_ownership(resolve_owner(content.declaration.as_ref(), &content.labels), set)?;
+    check_ownership(resolve_owner(&spec.name, content.declaration.as_ref(), &content.labels), set)?;
     if content.template != spec.template {
         return Err(Rejection::FailedPrecondition(
             "templating cannot be turned on or off after creation; use another name for the new one".into(),
@@ -273,7 +273,7 @@ fn declare_service(
         }
         return Ok(changes);
     };
-    check_ownership(resolve_owner(service.declaration.as_ref(), &service.spec.labels), set)?;
+    check_ownership(resolve_owner(&spec.name, service.declaration.as_ref(), &service.spec.labels), set)?;
     attachment::attach_declared(state, networks, &mut spec)?;
     let mut spec = three_way_merge(&spec, fields, service, &set.owner);
     let update = |spec: &ServiceSpec| service::update(state, &service.id.to_string(), None, spec, &[]);

@@ -1,10 +1,10 @@
 //! Changes to services and networks.
 
 use super::Transaction;
-use crate::ids::{NetworkId, ServiceId};
+use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::model::{
     Content, Declaration, Desired, Endpoint, Labels, Network, PendingSpec, PortMode, Rebalance, Revision,
-    Rollout, Service, ServiceSpec, UpdateState, UpdateStatus,
+    Rollout, Service, ServiceSpec, UpdateState, UpdateStatus, describe_for, namespace_of, same_namespace,
 };
 use crate::state::{EventKind, Object, Owner, Rollback, StaleProposal, stale_error};
 use crate::time::Timestamp;
@@ -207,7 +207,8 @@ impl Transaction {
             other.name == network.name || other.vni == network.vni || other.subnet.overlaps(network.subnet)
         });
         if let Some(other) = clash {
-            return stale_error(format!("conflicting network {} was created concurrently", other.name));
+            let other = describe_for(&network.name, "network", &other.name);
+            return stale_error(format!("{other} was created concurrently, and conflicts"));
         }
         self.record_event(Object::Network(network.id), EventKind::Created);
         self.state.put_network(Arc::new(Network { meta, declaration: None, ..network.clone() }));
@@ -225,6 +226,33 @@ impl Transaction {
             return stale_error(format!("network {} has changed", network.name));
         }
         self.put_network(Network { isolated, ..Network::clone(&network) });
+        Ok(())
+    }
+
+    pub(super) fn share_network(
+        &mut self,
+        id: NetworkId,
+        version: u64,
+        offered_to: &[String],
+        shared_with: &[String],
+    ) -> Result<(), StaleProposal> {
+        let network = self.require_network(id)?;
+        let mut revoked = network.shared_with.iter().filter(|namespace| !shared_with.contains(namespace));
+        let is_new = |namespace: &&String| {
+            !network.offered_to.contains(*namespace) && !network.is_usable_by(namespace)
+        };
+        if network.meta.version != version
+            || revoked.any(|namespace| self.state.is_network_used_by(id, namespace))
+            || !offered_to
+                .iter()
+                .chain(shared_with)
+                .filter(is_new)
+                .all(|namespace| self.state.has_namespace(namespace))
+        {
+            return stale_error(format!("network {} or its users have changed", network.name));
+        }
+        let [offered_to, shared_with] = [offered_to, shared_with].map(|all| all.iter().cloned().collect());
+        self.put_network(Network { offered_to, shared_with, ..Network::clone(&network) });
         Ok(())
     }
 
@@ -307,7 +335,8 @@ impl Transaction {
         }
         for port in &endpoint.ports {
             if let Some(other) = self.state.port_holder(id, port) {
-                return stale_error(format!("port {} was taken by {}", port.published, other.spec.name));
+                let other = describe_for(&spec.name, "service", &other.spec.name);
+                return stale_error(format!("port {} was taken by {other}", port.published));
             }
         }
         let ports = &endpoint.ports;
@@ -317,7 +346,7 @@ impl Transaction {
 
     /// Checks that the networks and the files of a spec still exist.
     pub(super) fn check_references(&self, spec: &ServiceSpec) -> Result<(), StaleProposal> {
-        if let Some(network) = spec.task.networks.iter().find(|id| self.state.network(**id).is_none()) {
+        if let Some(network) = self.state.unusable_network(spec) {
             return stale_error(format!("network {network} is gone"));
         }
         match spec.task.payload_ids().find(|payload| self.state.payload(*payload).is_none()) {
@@ -369,20 +398,45 @@ impl crate::state::State {
         })
     }
 
+    /// One of a spec's networks that is gone, or not shared with its namespace.
+    pub(crate) fn unusable_network(&self, spec: &ServiceSpec) -> Option<NetworkId> {
+        let namespace = namespace_of(&spec.name);
+        spec.task
+            .networks
+            .iter()
+            .copied()
+            .find(|id| self.network(*id).is_none_or(|it| !it.is_usable_by(namespace)))
+    }
+
     /// Describes an object that uses a network, for messages.
     pub fn describe_network_user(&self, network: NetworkId) -> Option<String> {
-        let joins = |spec: &ServiceSpec| spec.task.networks.contains(&network);
-        if let Some(job) = self.cron_jobs().find(|job| joins(&job.job)) {
-            return Some(format!("cron job {}", job.name));
-        }
-        let mut services = self.services().filter(|service| !service.is_finished_run());
-        let service = services.find(|service| joins(&service.spec) || joins(service.desired_spec()));
-        if let Some(service) = service {
-            return Some(format!("service {}", service.spec.name));
-        }
-        self.address_owners(network).find_map(|(_, owner)| match owner {
-            Owner::Task(task) => Some(format!("task {task}")),
-            Owner::Service(_) | Owner::Gateway(_) => None,
+        let owner = &self.network(network)?.name;
+        Some(match self.network_users(network).next()? {
+            (kind, name, Some(task)) if same_namespace(owner, name) => format!("{kind} {task}"),
+            (kind, name, _) => describe_for(owner, kind, name),
         })
+    }
+
+    /// Whether an object of a namespace uses a network.
+    pub(crate) fn is_network_used_by(&self, network: NetworkId, namespace: &str) -> bool {
+        self.network_users(network).any(|(_, name, _)| namespace_of(name) == namespace)
+    }
+
+    /// The kind and name of each user of a network. A task has the name of its service, and its ID.
+    fn network_users(
+        &self,
+        network: NetworkId,
+    ) -> impl Iterator<Item = (&'static str, &String, Option<TaskId>)> {
+        let joins = move |spec: &ServiceSpec| spec.task.networks.contains(&network);
+        let jobs =
+            self.cron_jobs().filter(move |job| joins(&job.job)).map(|job| ("cron job", &job.name, None));
+        let services = self
+            .services()
+            .filter(move |it| !it.is_finished_run() && (joins(&it.spec) || joins(it.desired_spec())));
+        let tasks = self.address_owners(network).filter_map(|(_, owner)| match owner {
+            Owner::Task(task) => Some(("task", &self.task(task)?.service_name, Some(task))),
+            Owner::Service(_) | Owner::Gateway(_) => None,
+        });
+        jobs.chain(services.map(|service| ("service", &service.spec.name, None))).chain(tasks)
     }
 }

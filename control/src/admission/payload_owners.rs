@@ -1,0 +1,39 @@
+//! Keeps uploaded payloads private. Their IDs can be guessed, and reusing another client's payload would confirm a
+//! guess of its bytes. So a client that is not a cluster admin can reference only what it has uploaded.
+
+use super::{AdmissionResult, Rejection, Request, content};
+use crate::access::Caller;
+use crate::ids::PayloadId;
+use crate::model::RedactedBytes;
+use crate::state::State;
+use crate::time::Timestamp;
+
+/// Adds a payload for a caller that is not a cluster admin. Repeating this adds nothing.
+pub(super) fn add(state: &State, caller: &Caller, bytes: &RedactedBytes, now: Timestamp) -> AdmissionResult {
+    content::add_payload_of(state, uploader(caller), bytes, now)
+}
+
+/// Checks the payloads that a request stores in secrets, configs and credentials.
+pub(super) fn check(state: &State, caller: &Caller, request: &Request) -> Result<(), Rejection> {
+    let is_own =
+        |id: PayloadId| state.payload(id).is_some_and(|payload| payload.uploader == uploader(caller));
+    let are_own = match request {
+        Request::By { request, .. } | Request::WithData { request, .. } => {
+            return check(state, caller, request);
+        }
+        Request::CreateContent(spec) => is_own(spec.payload),
+        Request::UpdateContent { payload, .. } => payload.is_none_or(is_own),
+        Request::ApplySet(set) => set.contents.iter().all(|spec| is_own(spec.payload)),
+        _ => true,
+    };
+    match are_own || caller.is_cluster_admin() {
+        true => Ok(()),
+        false => Err(Rejection::Conflict(
+            "the uploaded data has expired, or is another client's; upload it again".into(),
+        )),
+    }
+}
+
+fn uploader(Caller { identity, .. }: &Caller) -> String {
+    format!("{} {} {}", identity.kind, identity.name, identity.generation)
+}

@@ -1,0 +1,159 @@
+//! Turns the names in a request into stored names, and keeps each object's references within its namespace.
+
+use super::Rejection;
+use super::validate::invalid;
+use crate::ids::{ContentId, PayloadId};
+use crate::model::{
+    BackupSpec, DEFAULT_NAMESPACE, DeclaredSet, Mount, QualifiedName, ServiceSpec, local_name, namespace_of,
+};
+use crate::spelling::sanitize_for_display;
+use crate::state::State;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+use std::sync::Arc;
+
+/// The stored name of an object, whose namespace must exist.
+pub(super) fn stored_name(state: &State, name: &str) -> Result<String, Rejection> {
+    match namespace_of(name) {
+        namespace if state.has_namespace(namespace) => Ok(QualifiedName::normalize(name).to_owned()),
+        namespace => Err(no_such_namespace(namespace)),
+    }
+}
+
+pub(super) fn no_such_namespace(namespace: &str) -> Rejection {
+    let namespace = sanitize_for_display(namespace);
+    Rejection::NotFound(format!(
+        "no such namespace: {namespace}; create it with `rswarm namespace create {namespace}`"
+    ))
+}
+
+/// Prefixes a name or ID even in `default`, so that a lookup does not match the IDs of other namespaces.
+pub(super) fn scoped(namespace: &str, reference: &str) -> String {
+    let QualifiedName { namespace, local } = QualifiedName::resolve(namespace, reference);
+    format!("{namespace}/{local}")
+}
+
+/// Qualifies a spec's name and references. Its networks have [their own check](check_networks).
+pub(super) fn qualify_spec(state: &State, spec: &mut ServiceSpec) -> Result<(), Rejection> {
+    spec.name = stored_name(state, &spec.name)?;
+    let namespace = namespace_of(&spec.name);
+    spec.depends_on = confine_keys(namespace, "service", take(&mut spec.depends_on))?;
+    spec.optional_dependencies = confine_services(namespace, &spec.optional_dependencies)?;
+    // An allow list may name the clients on a shared network.
+    for entry in &mut spec.endpoint.allow {
+        entry.from = resolve(namespace, &entry.from);
+    }
+    let task = Arc::make_mut(&mut spec.task);
+    for rule in &mut task.placement.affinities {
+        rule.service = local_name(&confine(namespace, "service", &rule.service)?).to_owned();
+    }
+    let mut own_payloads = None;
+    for container in &mut task.containers {
+        for mount in &mut container.mounts {
+            if let Mount::Volume { source, .. } = mount {
+                *source = confine(namespace, "volume", source)?;
+            }
+        }
+        // IDs can be guessed. Those of other namespaces are treated like those of removed objects.
+        for (kind, file) in container.options.content_files_mut() {
+            file.name = confine(namespace, kind.word(), &file.name)?;
+            if state.content(file.content).is_some_and(|content| namespace_of(&content.name) != namespace) {
+                let id: ContentId = take(&mut file.content);
+                if file.name.is_empty() {
+                    return Err(Rejection::NotFound(format!("no such {kind}: {id}")));
+                }
+            }
+            let version = state.content(file.content).and_then(|content| content.versions.get(&file.version));
+            if file.payload != PayloadId::default()
+                && version.is_none_or(|version| version.payload != file.payload)
+                && !own_payloads
+                    .get_or_insert_with(|| mounted_payloads(state, namespace))
+                    .contains(&file.payload)
+            {
+                file.payload = PayloadId::default();
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a spec joins only its namespace's networks, and those that are shared with it.
+pub(super) fn check_networks(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
+    state
+        .unusable_network(spec)
+        .map_or(Ok(()), |id| Err(Rejection::NotFound(format!("no such network: {id}"))))
+}
+
+/// Qualifies the references of a volume's backup policy.
+pub(super) fn qualify_backup(volume: &str, spec: &BackupSpec) -> Result<BackupSpec, Rejection> {
+    let namespace = namespace_of(volume);
+    let credentials = confine(namespace, "secret", &spec.credentials)?;
+    Ok(BackupSpec { credentials, service: confine(namespace, "service", &spec.service)?, ..spec.clone() })
+}
+
+/// Puts all objects of a set into the namespace of its owner.
+pub(super) fn qualify_set(state: &State, set: &DeclaredSet) -> Result<DeclaredSet, Rejection> {
+    let namespace = namespace_of(&set.owner);
+    let mut set = DeclaredSet { owner: stored_name(state, &set.owner)?, ..set.clone() };
+    for network in &mut set.networks {
+        network.name = confine(namespace, "network", &network.name)?;
+    }
+    for content in &mut set.contents {
+        content.name = confine(namespace, content.kind.word(), &content.name)?;
+    }
+    for service in &mut set.services {
+        service.spec.name = confine(namespace, "service", &service.spec.name)?;
+        let object = format!("service {}", sanitize_for_display(&service.spec.name));
+        qualify_spec(state, &mut service.spec).map_err(|error| error.with_object_prefix(&object))?;
+    }
+    set.keep = confine_services(namespace, &set.keep)?;
+    set.recreates = confine_services(namespace, &set.recreates)?;
+    set.cron_jobs = confine_keys(namespace, "cron job", set.cron_jobs)?;
+    set.backups = confine_keys(namespace, "volume", set.backups)?;
+    for (volume, spec) in &mut set.backups {
+        *spec = qualify_backup(volume, spec)?;
+    }
+    Ok(set)
+}
+
+/// The stored name that a reference means. An empty reference stays empty.
+fn resolve(namespace: &str, reference: &str) -> String {
+    match reference.is_empty() || namespace == DEFAULT_NAMESPACE {
+        true => QualifiedName::normalize(reference).to_owned(),
+        false => QualifiedName::normalize(&scoped(namespace, reference)).to_owned(),
+    }
+}
+
+fn confine(namespace: &str, kind: &str, reference: &str) -> Result<String, Rejection> {
+    if QualifiedName::resolve(namespace, reference).namespace == namespace {
+        return Ok(resolve(namespace, reference));
+    }
+    invalid(format!(
+        "invalid {kind} name `{}`: it is outside namespace {namespace}; use a name without `/`",
+        sanitize_for_display(reference)
+    ))
+}
+
+fn confine_services(namespace: &str, names: &BTreeSet<String>) -> Result<BTreeSet<String>, Rejection> {
+    names.iter().map(|name| confine(namespace, "service", name)).collect()
+}
+
+fn confine_keys<T>(
+    namespace: &str,
+    kind: &str,
+    map: BTreeMap<String, T>,
+) -> Result<BTreeMap<String, T>, Rejection> {
+    map.into_iter().map(|(name, value)| Ok((confine(namespace, kind, &name)?, value))).collect()
+}
+
+/// The payloads that a namespace's workloads mount, or would after a rollback.
+fn mounted_payloads(state: &State, namespace: &str) -> BTreeSet<PayloadId> {
+    let of_services = state.services().flat_map(|service| {
+        service.previous.iter().map(|revision| &revision.spec).chain([&service.spec, service.desired_spec()])
+    });
+    let of_releases = state.releases().flat_map(|release| &release.set.services).map(|service| &service.spec);
+    let specs = of_services.chain(of_releases).chain(state.cron_jobs().map(|cron| &cron.job));
+    let tasks = state.tasks().filter(|task| task.is_live()).map(|task| (&task.service_name, &task.spec));
+    let all = specs.map(|spec| (&spec.name, &spec.task)).chain(tasks);
+    all.filter(|(name, _)| namespace_of(name) == namespace).flat_map(|(_, task)| task.payload_ids()).collect()
+}
