@@ -88,7 +88,14 @@ fn raft_member_of(state: &State, base: &Path) -> Result<(LogLocation, Member)> {
     let state_dir = base.join("restart");
     std::fs::create_dir_all(&state_dir).with_context(|| format!("cannot create {}", state_dir.display()))?;
     let epoch = ClusterEpoch::FIRST;
-    let location = LogLocation { state_dir, member_id, cluster: cluster.id, epoch, uses_wan_timeouts: false };
+    let location = LogLocation {
+        state_dir,
+        member_id,
+        cluster: cluster.id,
+        epoch,
+        uses_wan_timeouts: false,
+        disk_key: None,
+    };
     let member = Member { id: RaftId(member_id), addr: me.addr.clone(), node: me.id.to_string() };
     Ok((location, member))
 }

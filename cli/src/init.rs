@@ -24,6 +24,9 @@ pub struct Init {
     /// Recover from quorum loss: continue from this manager's state, as the only manager
     #[arg(long, conflicts_with_all = ["name", "availability", "listen_addr", "default_addr_pool", "default_addr_pool_mask_length"])]
     force_new_cluster: bool,
+    /// Encrypt the managers' keys on disk; a manager then needs `rswarm unlock` after a reboot
+    #[arg(long, conflicts_with = "force_new_cluster")]
+    autolock: bool,
     /// Availability of the node
     #[arg(long, value_enum, default_value_t)]
     availability: AvailabilityArg,
@@ -42,6 +45,7 @@ impl Init {
             advertise_addr: self.advertise_addr.unwrap_or_default(),
             listen_addr: self.listen_addr,
             name: self.name,
+            autolock: self.autolock,
             availability: pb::Availability::from(self.availability).into(),
             force_new_cluster: self.force_new_cluster,
             address_pools: self.pools.request(),
@@ -54,6 +58,11 @@ impl Init {
             );
             return Err(failure.with_help("restart it with `systemctl restart rswarm`").into());
         }
+        if request.autolock && client.brief_status().await?.level_max < rswarm_control::autolock::LEVEL {
+            let failure =
+                Failure::general("the running daemon is an older version that does not support autolock");
+            return Err(failure.with_help("restart it with `systemctl restart rswarm`").into());
+        }
         let response = client.local.init(request).await;
         if response.is_err() {
             started.stop_unused_daemon(&mut client).await;
@@ -64,7 +73,7 @@ impl Init {
         };
         let response = response.into_message().context(what)?;
         doctor::print_failed_checks(cx, &response.warnings)?;
-        cx.print(&render(&response))
+        cx.print(&(render(&response) + &crate::autolock::unlock_instructions(&response.unlock_key)))
     }
 }
 

@@ -249,7 +249,7 @@ fn render(response: &pb::RestoreResponse, now_ms: u64) -> String {
     if response.has_backup_policies {
         step("Backups are suspended. Unless this is a rehearsal, resume them", "rswarm backup resume --all");
     }
-    text
+    text + &crate::autolock::unlock_instructions(&response.unlock_key)
 }
 
 #[cfg(test)]

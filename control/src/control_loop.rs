@@ -189,7 +189,10 @@ pub(crate) fn schedule_pending_tasks(builder: &mut PlanBuilder) {
         while builder.state().unscheduled_tasks().next().is_some() && reconcile_volumes(builder) {
             allocator::allocate(builder);
         }
-        scheduler::schedule(builder);
+        if let Some(step) = scheduler::schedule(builder) {
+            preempt(builder, step);
+            continue;
+        }
         let before = builder.len();
         reconcile_volumes(builder);
         let mut again = orchestrator::resolve_deadlocks(builder);
@@ -200,6 +203,15 @@ pub(crate) fn schedule_pending_tasks(builder: &mut PlanBuilder) {
             break;
         }
     }
+}
+
+/// Proposes a step of a preemption, and gives the victims' slots new tasks.
+fn preempt(builder: &mut PlanBuilder, step: Change) {
+    let Change::Preempt { victims, .. } = &step else { return };
+    let services: Vec<_> =
+        victims.iter().filter_map(|task| Some(builder.state().task(*task)?.service)).collect();
+    builder.propose(step);
+    services.into_iter().for_each(|service| orchestrator::reconcile(builder, service));
 }
 
 /// Updates the volumes, and the services that this affects. Returns whether anything has changed.

@@ -40,6 +40,9 @@ fn blocking_reason(state: &State, task: &Task) -> String {
     if let Some(next) = state.tasks_of(service.id).find(after) {
         return format!("its replacement is {}", describe_state(next));
     }
+    if crate::orchestrator::is_held_by_budget(state, task) {
+        return "its service already has as many unavailable tasks as --max-disrupted allows".into();
+    }
     match blocking_task(state, service, task) {
         Some(other) => {
             format!("its service is first replacing {}, which is {}", other.name(), describe_state(other))

@@ -225,6 +225,8 @@ pub(crate) enum WaitReason {
     HealthyTime,
     /// Other slots must be replaced first.
     Turn,
+    /// Too many tasks of the service are unavailable.
+    DisruptionBudget,
     /// The deadline at which an update fails if no task has started.
     Deadline,
     /// The timeout after which an unresponsive node is marked down.

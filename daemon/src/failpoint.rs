@@ -2,8 +2,11 @@
 //! and keys. `FAILPOINTS=panic.session`, which labs pass through, makes a component of the daemon panic once when it
 //! starts. Builds without debug assertions ignore both.
 
-/// All failpoints: the steps of replacing any small file, of `init`, of `join`, and of a renewal.
-pub const FAILPOINTS: [&str; 13] = [
+/// All failpoints: the steps of autolock, of replacing any small file, of `init`, of `join`, and of a renewal.
+pub const FAILPOINTS: [&str; 16] = [
+    "autolock.saved",
+    "autolock.rekeyed",
+    "autolock.unwrapped",
     "identity.opened",
     "identity.written",
     "identity.synced",

@@ -2,6 +2,7 @@
 //! separate process holds them, for [`HOLD_TIMEOUT`] at most.
 
 use anyhow::{Context, Result};
+use rswarm_control::model::SecretString;
 use rswarm_netoverlay::Sockets;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::net::{
@@ -10,13 +11,14 @@ use rustix::net::{
     sockopt::socket_peercred,
 };
 use std::ffi::OsStr;
-use std::io::{self, IoSlice, IoSliceMut};
+use std::io::{self, IoSlice, IoSliceMut, Write as _};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// How long the sockets are held for the next daemon.
@@ -29,6 +31,33 @@ const HANDOVER_SOCKET: &str = "next.sock";
 const FDS_PER_MESSAGE: usize = 250;
 /// The maximum size of the list of socket names, in bytes.
 const NAMES_MAX: usize = 64 << 10;
+
+/// The name of the pipe that holds the unlock key.
+const UNLOCK_KEY: &str = "unlock-key";
+
+/// The sockets that arrived with the unlock key, until the agent starts.
+static RECEIVED_EARLY: Mutex<Option<Sockets>> = Mutex::new(None);
+
+/// Adds the unlock key in a pipe, so that it stays in kernel memory.
+pub fn add_unlock_key(sockets: &mut Sockets, key: &SecretString) -> io::Result<()> {
+    let (reader, mut writer) = io::pipe()?;
+    writer.write_all(key.0.as_bytes())?;
+    sockets.insert(UNLOCK_KEY.into(), reader.into());
+    Ok(())
+}
+
+/// Receives the unlock key from the previous daemon. The sockets are kept for the next call of [`receive`].
+pub fn receive_unlock_key(run_dir: &Path) -> Option<SecretString> {
+    let (mut sockets, mut bytes) = (receive(run_dir), [0; 256]);
+    let length = rustix::io::read(sockets.remove(UNLOCK_KEY)?, &mut bytes).ok()?;
+    *RECEIVED_EARLY.lock().unwrap_or_else(PoisonError::into_inner) = Some(sockets);
+    String::from_utf8(bytes[..length].to_vec()).ok().map(SecretString)
+}
+
+/// Takes the sockets that [`receive_unlock_key`] has kept.
+pub fn take_early_sockets() -> Option<Sockets> {
+    RECEIVED_EARLY.lock().unwrap_or_else(PoisonError::into_inner).take()
+}
 
 /// Hands the sockets over to the next daemon with the same run directory. Returns the PID of the holder process.
 pub fn hand_over(run_dir: &Path, sockets: Sockets) -> Result<Option<u32>> {
@@ -56,6 +85,9 @@ pub fn hand_over(run_dir: &Path, sockets: Sockets) -> Result<Option<u32>> {
 
 /// Receives the sockets from the previous daemon with this run directory, if it stopped only a moment ago.
 pub fn receive(run_dir: &Path) -> Sockets {
+    if let Some(sockets) = take_early_sockets() {
+        return sockets;
+    }
     let socket_path = run_dir.join(HANDOVER_SOCKET);
     let Ok(stream) = UnixStream::connect(&socket_path) else { return Sockets::new() };
     let received = receive_sockets(stream);

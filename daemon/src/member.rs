@@ -1,5 +1,6 @@
 //! This machine as a cluster member: its listener, agent and overlay, and on a manager node also its manager.
 
+pub mod autolock;
 mod conditions;
 mod image_gc;
 mod manager_role;
@@ -23,9 +24,9 @@ use arc_swap::ArcSwapOption;
 use conditions::Conditions;
 use futures_util::future::BoxFuture;
 use rswarm_control::admission;
-use rswarm_control::ids::{ClusterId, NodeId, TaskId};
+use rswarm_control::ids::{ClusterId, NodeId};
 use rswarm_control::level;
-use rswarm_control::model::{ApiSocket, Role};
+use rswarm_control::model::Role;
 use rswarm_netoverlay::Sockets;
 use rswarm_proto::errors;
 use rswarm_raft::ClusterEpoch;
@@ -112,6 +113,9 @@ impl Member {
         let (rejected, _) = watch::channel(superseded.map(Denial::outdated_epoch));
         let state_dir = host_services.config.state_dir.clone();
 
+        if identity.lock.is_some() {
+            autolock::protect_logins(&host_services, identity.lock.clone()).await?;
+        }
         let mut lost = None;
         let member_id = identity.raft_id.filter(|_| identity.superseded.is_none());
         let manager = match (manager, member_id) {
@@ -162,6 +166,8 @@ impl Member {
                 return Err(error);
             }
         };
+        let conditions =
+            Conditions::new(autolock::effective_key_id(&state_dir, identity.lock.as_ref()).await);
         let member = Arc::new(Self {
             node,
             cluster,
@@ -172,7 +178,7 @@ impl Member {
             dialer,
             manager: ArcSwapOption::new(manager),
             agent,
-            conditions: Conditions::default(),
+            conditions,
             stop,
             tracker,
             renewal_lock: tokio::sync::Mutex::new(()),
@@ -196,6 +202,7 @@ impl Member {
         member.spawn_supervised("uploads", uploads::replicate_uploads);
         member.spawn_supervised("role", Self::follow_role);
         member.spawn_supervised("manager's log", Self::supervise_log);
+        member.spawn_supervised("autolock", Self::follow_unlock_key);
         member.spawn_supervised("certificate", Self::renew);
         member.spawn_supervised("root certificates", Self::follow_roots);
         Ok(member)
@@ -249,7 +256,7 @@ impl Member {
         let _ = self.denial.subscribe().wait_for(Option::is_some).await;
     }
 
-    /// Stops the member; containers keep running. Returns the overlay's sockets for the next daemon.
+    /// Stops the member; containers keep running. Returns the overlay's sockets and the unlock key for the next daemon.
     pub async fn stop(&self) -> Sockets {
         if let Some(manager) = self.manager() {
             // Keep serving calls while the manager stops: the next leader needs this manager's vote, and this
@@ -261,7 +268,17 @@ impl Member {
         self.host_services.images.set_peers(None);
         self.tracker.close();
         self.tracker.wait().await;
-        self.agent.hand_over_sockets().await
+        // A task may have been reopening the log.
+        if let Some(manager) = self.manager.swap(None) {
+            manager.stop().await;
+        }
+        let mut sockets = self.agent.hand_over_sockets().await;
+        if let Some(lock) = self.identity().lock
+            && let Err(error) = crate::handover::add_unlock_key(&mut sockets, &lock.unlock_key)
+        {
+            tracing::warn!(%error, "cannot hand over the unlock key; the next daemon starts locked");
+        }
+        sockets
     }
 
     /// Canceled when the member stops.
@@ -341,12 +358,12 @@ impl Roles for Member {
         self.is_manager(node) || self.manager.load().as_ref().is_some_and(seated)
     }
 
-    fn socket(&self, node: NodeId, task: TaskId) -> ApiSocket {
-        let Some(manager) = self.manager() else { return ApiSocket::Node };
-        let state = manager.cluster().state();
-        let task = state.task(task).filter(|task| task.node == Some(node) && task.is_live());
-        let container = task.and_then(|task| task.spec.containers.first());
-        container.map_or(ApiSocket::Node, |container| container.options.api)
+    fn cluster_state(&self) -> Option<Arc<rswarm_control::state::State>> {
+        Some(self.manager()?.cluster().state())
+    }
+
+    fn raft_log(&self) -> Option<Arc<rswarm_raft::Log>> {
+        Some(self.manager()?.cluster().log().clone())
     }
 }
 

@@ -1,16 +1,17 @@
 //! Tracks whether this machine is in a cluster, and resumes its membership after a restart or a failure.
 
 use crate::address;
+use crate::handover;
 use crate::host::HostServices;
-use crate::identity::Identity;
+use crate::identity::{Identity, LockedIdentity};
 use crate::member::{BootstrapManager, Member, ServeFn};
 use crate::rpc::access::Roles;
 use crate::rpc::forward::{FindLeader, Leader};
 use anyhow::Result;
 use futures_util::future::BoxFuture;
 use rswarm_containers::wall_clock;
-use rswarm_control::ids::{NodeId, TaskId};
-use rswarm_control::model::ApiSocket;
+use rswarm_control::ids::NodeId;
+use rswarm_control::model::SecretString;
 use rswarm_proto::errors;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
@@ -27,11 +28,15 @@ const RESUME_INTERVAL: Duration = Duration::from_secs(2);
 pub struct Daemon {
     /// The services of this machine that a member uses.
     pub host_services: HostServices,
+    /// Connects to this daemon on behalf of a client.
+    pub connector: crate::rpc::Connector,
     /// The time of the daemon's start.
     pub started_at: SystemTime,
     membership: RwLock<Membership>,
     /// Serves other nodes' calls.
     serve: ServeFn,
+    /// The unlock key, until the member has started with it.
+    unlock_key: arc_swap::ArcSwapOption<SecretString>,
     /// Held while the membership changes, so that `init`, `join` and `leave` exclude each other.
     pub membership_lock: Mutex<()>,
 }
@@ -45,13 +50,23 @@ pub enum Membership {
     Active(Arc<Member>),
     /// The machine has an identity, but its member cannot start, for this reason.
     Failed(String),
+    /// The machine is a manager that waits for its unlock key.
+    Locked,
 }
 
 impl Daemon {
     /// Creates a daemon that is not in a cluster yet. `serve` handles calls once it becomes a member.
     pub fn new(host_services: HostServices, serve: ServeFn) -> Self {
         let (membership, changing) = (RwLock::new(Membership::Inactive), Mutex::new(()));
-        Self { host_services, started_at: wall_clock::now(), membership, serve, membership_lock: changing }
+        Self {
+            connector: host_services.task_sockets.connector().clone(),
+            host_services,
+            started_at: wall_clock::now(),
+            membership,
+            serve,
+            unlock_key: Default::default(),
+            membership_lock: changing,
+        }
     }
 
     /// The current membership.
@@ -70,6 +85,7 @@ impl Daemon {
             Membership::Active(member) => Ok(member),
             Membership::Inactive => Err(errors::Reason::NoCluster
                 .status(": create one with `rswarm init`, or join one with `rswarm join`")),
+            Membership::Locked => Err(errors::Reason::Locked.status(": run `rswarm unlock` on it")),
             Membership::Failed(why) => Err(Status::failed_precondition(format!(
                 "this node cannot participate in its cluster: {why} (use `rswarm leave --force` to leave the cluster)"
             ))),
@@ -96,9 +112,38 @@ impl Daemon {
         if last_error.is_some() && !matches!(self.membership(), Membership::Failed(_)) {
             return true;
         }
+        self.resume_exclusively(last_error).await
+    }
+
+    /// Starts a locked manager.
+    pub async fn unlock_manager(self: Arc<Self>, key: SecretString) -> Result<(), Status> {
+        let _changing = self.membership_lock.lock().await;
+        if !matches!(self.membership(), Membership::Locked) {
+            self.member()?;
+            return Err(Status::already_exists("this node is not locked"));
+        }
+        self.unlock_key.store(Some(Arc::new(key)));
+        let mut error = None;
+        if !self.resume_exclusively(&mut error).await {
+            crate::background::spawn(self.clone().resume(CancellationToken::new(), error));
+        }
+        match self.membership() {
+            Membership::Locked => Err(Status::invalid_argument(
+                "invalid unlock key; a manager that was offline during a rotation needs the earlier key",
+            )),
+            _ => self.member().map(drop),
+        }
+    }
+
+    /// The caller holds [`Daemon::membership_lock`].
+    async fn resume_exclusively(&self, last_error: &mut Option<String>) -> bool {
         let membership = match self.try_resume().await {
             Ok(Some(member)) => Membership::Active(member),
             Ok(None) => Membership::Inactive,
+            Err(error) if error.is::<LockedIdentity>() => {
+                tracing::warn!("this manager is locked: run `rswarm unlock`");
+                Membership::Locked
+            }
             Err(error) => {
                 let message = errors::message(&error);
                 if last_error.as_ref() != Some(&message) {
@@ -109,7 +154,13 @@ impl Daemon {
             }
         };
         self.set_membership(membership.clone());
-        !matches!(membership, Membership::Failed(_))
+        // Clients would hang on sockets that no agent has taken.
+        drop(handover::take_early_sockets());
+        let is_done = !matches!(membership, Membership::Failed(_));
+        if is_done {
+            self.unlock_key.store(None);
+        }
+        is_done
     }
 
     /// Restarts a stopped member with the stored identity, and keeps retrying in the background if that fails.
@@ -121,7 +172,17 @@ impl Daemon {
     }
 
     async fn try_resume(&self) -> Result<Option<Arc<Member>>> {
-        let Some(identity) = Identity::load(&self.host_services.config.state_dir)? else { return Ok(None) };
+        let identity = match Identity::load(&self.host_services.config.state_dir) {
+            Ok(Some(identity)) => identity,
+            Ok(None) => return Ok(None),
+            Err(error) => {
+                let locked = error.downcast::<LockedIdentity>()?;
+                if let Some(key) = handover::receive_unlock_key(&self.host_services.config.run_dir) {
+                    self.unlock_key.store(Some(Arc::new(key)));
+                }
+                self.unlock_key.load_full().and_then(|key| locked.decrypt(&key)).ok_or(locked)?
+            }
+        };
         let (identity, listener) = address::bind(&self.host_services.config.state_dir, identity).await?;
         self.start_member(identity, listener, None).await.map(Some)
     }
@@ -154,8 +215,12 @@ impl Roles for Daemon {
         false
     }
 
-    fn socket(&self, _: NodeId, _: TaskId) -> ApiSocket {
-        ApiSocket::Node
+    fn cluster_state(&self) -> Option<Arc<rswarm_control::state::State>> {
+        Roles::cluster_state(&*self.member().ok()?)
+    }
+
+    fn raft_log(&self) -> Option<Arc<rswarm_raft::Log>> {
+        Roles::raft_log(&*self.member().ok()?)
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::nodes::parse_availability;
 use crate::{Api, Call, Client, Failure, Reply, pb, versions};
 use http::StatusCode;
+use pb::change_autolock_request::Action as AutolockAction;
 use rswarm_control::address_pools::{DOCKER_DEFAULT_POOL, DOCKER_POOL_PREFIX};
 use rswarm_formats::docker::get_ignoring_case;
 use rswarm_formats::short::format_rfc3339;
@@ -13,7 +14,7 @@ use tonic::Code;
 const DOCKER_LISTEN_ADDR: &str = "0.0.0.0:2377";
 
 pub(crate) async fn inspect(api: &Api) -> Result<Reply, Failure> {
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let cluster = client.control.get_cluster(pb::GetClusterRequest {}).await?.into_inner();
     let tokens = match client.control.get_join_tokens(pb::GetJoinTokensRequest {}).await {
         // Read-only clients see everything but the tokens.
@@ -50,7 +51,7 @@ fn spec(cluster: &pb::GetClusterResponse) -> Json {
         "Dispatcher": {},
         "CAConfig": { "NodeCertExpiry": cluster.cert_expiry_ns },
         "TaskDefaults": {},
-        "EncryptionConfig": { "AutoLockManagers": false },
+        "EncryptionConfig": { "AutoLockManagers": cluster.autolock },
     })
 }
 
@@ -58,7 +59,10 @@ pub(crate) async fn init(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let body = call.read_json().await?;
     reject_unsupported(&body)?;
     let name = string_field(get_ignoring_case(&body, "Spec"), "Name");
-    let changes = Changes::between(&json!({ "Name": name }), get_ignoring_case(&body, "Spec"))?;
+    let mut changes = Changes::between(&json!({ "Name": name }), get_ignoring_case(&body, "Spec"))?;
+    if get_ignoring_case(&body, "AutoLockManagers") == true {
+        changes.autolock = Some(AutolockAction::Enable);
+    }
     let force_new_cluster = get_ignoring_case(&body, "ForceNewCluster") == true;
     let docker_pool =
         || pb::AddressPools { pools: vec![DOCKER_DEFAULT_POOL.into()], prefix: DOCKER_POOL_PREFIX };
@@ -68,10 +72,11 @@ pub(crate) async fn init(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         name,
         availability: requested_availability(&body)?.into(),
         force_new_cluster,
+        autolock: changes.autolock.is_some(),
         address_pools: address_pools(&body)?.or_else(|| (!force_new_cluster).then(docker_pool)),
         egress_target: String::new(),
     };
-    let mut client = api.client().await?;
+    let mut client = api.client();
     if !request.force_new_cluster {
         check_not_member(&mut client).await?;
     }
@@ -92,7 +97,7 @@ pub(crate) async fn join(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         availability: requested_availability(&body)?.into(),
         egress_target: String::new(),
     };
-    let mut client = api.client().await?;
+    let mut client = api.client();
     check_not_member(&mut client).await?;
     client.local.join(request).await?;
     Ok(Reply::empty(StatusCode::OK))
@@ -100,7 +105,7 @@ pub(crate) async fn join(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 
 pub(crate) async fn leave(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let request = pb::LeaveRequest { force: call.query_flag("force"), keep_volumes: false };
-    match api.client().await?.local.leave(request).await {
+    match api.client().local.leave(request).await {
         Ok(_) => Ok(Reply::empty(StatusCode::OK)),
         // Docker's SDK treats 503 as success when it forces a node to leave.
         Err(status) if status.code() == Code::FailedPrecondition && !call.query_flag("force") => {
@@ -123,7 +128,7 @@ async fn check_not_member(client: &mut Client) -> Result<(), Failure> {
 pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let version = versions::read(call)?;
     let mut wanted = call.read_json().await?;
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let cluster = client.control.get_cluster(pb::GetClusterRequest {}).await?.into_inner();
     if version != cluster.version {
         return Err(versions::out_of_sequence("the swarm"));
@@ -133,9 +138,9 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     if let Some(spec) = wanted.as_object_mut() {
         spec.retain(|key, _| !["defaultaddrpool", "subnetsize"].contains(&key.to_lowercase().as_str()));
     }
-    let changes = Changes::between(&spec(&cluster), &wanted)?;
+    let mut changes = Changes::between(&spec(&cluster), &wanted)?;
     if call.query_flag("rotateManagerUnlockKey") {
-        return Err(unsupported_error("the unlock key"));
+        changes.autolock.get_or_insert(AutolockAction::Rotate);
     }
     if address_pools.is_some() {
         client
@@ -152,14 +157,24 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     Ok(Reply::empty(StatusCode::OK))
 }
 
-/// Managers are never locked, so the key is empty.
+/// The key is empty if autolock is off.
 pub(crate) async fn unlock_key(api: &Api) -> Result<Reply, Failure> {
-    api.client().await?.control.get_cluster(pb::GetClusterRequest {}).await?;
-    Ok(Reply::json(&json!({ "UnlockKey": "" })))
+    let mut client = api.client();
+    let key = match client.control.get_cluster(pb::GetClusterRequest {}).await?.get_ref().autolock {
+        true => client.autolock.get_unlock_key(pb::GetUnlockKeyRequest {}).await?.into_inner().key,
+        false => String::new(),
+    };
+    Ok(Reply::json(&json!({ "UnlockKey": key })))
 }
 
-pub(crate) fn unlock() -> Result<Reply, Failure> {
-    Err(Failure::new(StatusCode::CONFLICT, "swarm is not locked"))
+pub(crate) async fn unlock(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
+    let mut client = api.client();
+    if !client.brief_status().await?.locked {
+        return Err(Failure::new(StatusCode::CONFLICT, "swarm is not locked"));
+    }
+    let key = string_field(&call.read_json().await?, "UnlockKey");
+    client.manager_lock.unlock(pb::UnlockRequest { key }).await?;
+    Ok(Reply::empty(StatusCode::OK))
 }
 
 /// The settings of a cluster that Docker's clients may change.
@@ -167,6 +182,7 @@ pub(crate) fn unlock() -> Result<Reply, Failure> {
 struct Changes {
     task_history_limit: Option<u32>,
     rotate_root: bool,
+    autolock: Option<AutolockAction>,
 }
 
 impl Changes {
@@ -174,10 +190,12 @@ impl Changes {
     fn between(now: &Json, wanted: &Json) -> Result<Self, Failure> {
         const LIMIT: &str = "Orchestration.TaskHistoryRetentionLimit";
         const ROTATE: &str = "CAConfig.ForceRotate";
+        const AUTOLOCK: &str = "EncryptionConfig.AutoLockManagers";
         let mut others = Vec::new();
         collect_changed_paths("", now, wanted, &mut others);
-        if let Some(path) =
-            others.iter().find(|path| ![LIMIT, ROTATE].iter().any(|it| it.eq_ignore_ascii_case(path)))
+        if let Some(path) = others
+            .iter()
+            .find(|path| ![LIMIT, ROTATE, AUTOLOCK].iter().any(|it| it.eq_ignore_ascii_case(path)))
         {
             return Err(unsupported_error(path));
         }
@@ -192,7 +210,17 @@ impl Changes {
                 Some(number.ok_or_else(|| Failure::invalid(format!("invalid {LIMIT}: {other}")))?)
             }
         };
+        let locks = |spec: &Json| {
+            get_ignoring_case(get_ignoring_case(spec, "EncryptionConfig"), "AutoLockManagers").clone()
+        };
+        let autolock = match (locks(now) == true, locks(wanted)) {
+            (false, Json::Bool(true)) => Some(AutolockAction::Enable),
+            (true, Json::Bool(false)) => Some(AutolockAction::Disable),
+            (_, Json::Null | Json::Bool(_)) => None,
+            (_, other) => return Err(Failure::invalid(format!("invalid {AUTOLOCK}: {other}"))),
+        };
         Ok(Self {
+            autolock,
             task_history_limit,
             rotate_root: others.iter().any(|path| path.eq_ignore_ascii_case(ROTATE)),
         })
@@ -206,6 +234,11 @@ impl Changes {
         }
         if self.rotate_root {
             client.control.rotate_root(pb::RotateRootRequest {}).await?;
+        }
+        if let Some(action) = self.autolock {
+            client.autolock.change_autolock(pb::ChangeAutolockRequest { action: action.into() }).await?;
+            // After an error, Docker's CLI would not print the new key. `rswarm status` lists the missing managers.
+            let _ = rswarm_client::autolock::wait_for_managers(client).await;
         }
         Ok(())
     }
@@ -236,7 +269,7 @@ fn collect_changed_paths(path: &str, now: &Json, wanted: &Json, found: &mut Vec<
 fn reject_unsupported(body: &Json) -> Result<(), Failure> {
     // Container traffic is sent from the advertised address; the port is Docker's default.
     let default = json!({ "DataPathAddr": get_ignoring_case(body, "AdvertiseAddr"), "DataPathPort": 4789 });
-    for key in ["AutoLockManagers", "DataPathAddr", "DataPathPort"] {
+    for key in ["DataPathAddr", "DataPathPort"] {
         let mut found = Vec::new();
         collect_changed_paths(key, &default[key], get_ignoring_case(body, key), &mut found);
         if let Some(path) = found.first() {
@@ -298,7 +331,7 @@ mod tests {
             Changes::between(&now, &wanted).map_err(|failure| failure.message)
         };
         let limit = ["Orchestration", "TaskHistoryRetentionLimit"];
-        let limited = |limit| Ok(Changes { task_history_limit: Some(limit), rotate_root: false });
+        let limited = |limit| Ok(Changes { task_history_limit: Some(limit), ..Changes::default() });
         assert_eq!(with(limit, json!(5)), Ok(Changes::default()));
         assert_eq!((with(limit, json!(3)), with(limit, json!(0))), (limited(3), limited(0)));
         assert!(with(limit, json!(-1)).is_err());
@@ -307,7 +340,9 @@ mod tests {
             with(["Dispatcher", "HeartbeatPeriod"], json!(6_000_000_000_u64)),
             Err("setting Dispatcher.HeartbeatPeriod is not supported by rswarm".into())
         );
-        assert!(with(["EncryptionConfig", "AutoLockManagers"], json!(true)).is_err());
+        assert!(
+            with(["EncryptionConfig", "AutoLockManagers"], json!(true)).is_ok_and(|it| it.autolock.is_some())
+        );
     }
 
     #[test]
@@ -324,7 +359,7 @@ mod tests {
         body["ListenAddr"] = json!("eth1");
         let pools = pb::AddressPools { pools: vec!["10.1.0.0/16".into()], prefix: 24 };
         assert_eq!(address_pools(&body).ok(), Some(Some(pools)));
-        body["AutoLockManagers"] = json!(true);
+        body["DataPathPort"] = json!(1234);
         assert!(reject_unsupported(&body).is_err());
         assert_eq!(listen_addr(&body), "eth1");
     }

@@ -118,6 +118,7 @@ fn containers() -> Containers {
         node: "n1".into(),
         hostname: "one".into(),
         http: Some(requests()),
+        namespace_usage: Default::default(),
     };
     Containers::read(response).unwrap_or_else(|failure| panic!("{failure}"))
 }
@@ -153,7 +154,14 @@ fn cluster() -> Cluster {
         task(pb::Observed::Pending, pb::Desired::Running),
         task(pb::Observed::Failed, pb::Desired::Shutdown),
     ];
-    Cluster { status, services, tasks, cron_jobs: vec![cron_job()], backups: backups() }
+    Cluster {
+        status,
+        services,
+        tasks,
+        cron_jobs: vec![cron_job()],
+        backups: backups(),
+        namespaces: Vec::new(),
+    }
 }
 
 fn cron_job() -> CronJob {
@@ -167,6 +175,8 @@ fn cron_job() -> CronJob {
         endpoint: Default::default(),
         depends_on: Default::default(),
         optional_dependencies: Default::default(),
+        scheduling: None,
+        defaults: Default::default(),
         spelling: None,
     };
     let wire = pb::CronJob {

@@ -13,6 +13,8 @@ pub enum Reason {
     NoCluster,
     /// The request is for a manager, and the node is a worker.
     NotManager,
+    /// The manager waits for its unlock key.
+    Locked,
 }
 
 impl Reason {
@@ -26,7 +28,7 @@ impl Reason {
 
     /// The reason code of an error; `None` if it has none or the code is unknown to this version.
     pub fn from_status(status: &Status) -> Option<Self> {
-        [Self::NoCluster, Self::NotManager].into_iter().find(|reason| {
+        [Self::NoCluster, Self::NotManager, Self::Locked].into_iter().find(|reason| {
             let (code, prefix) = reason.wire_form();
             status
                 .metadata()
@@ -40,6 +42,7 @@ impl Reason {
         match self {
             Self::NoCluster => ("no-cluster", "this node is not part of a cluster"),
             Self::NotManager => ("not-manager", "this node is a worker"),
+            Self::Locked => ("locked", "this manager is locked"),
         }
     }
 }

@@ -7,7 +7,7 @@ use openraft::SnapshotPolicy;
 
 use crate::disk::DiskGauge;
 use crate::storage::medium::Media;
-use crate::{ClusterEpoch, ClusterTag, OpenError, RaftId};
+use crate::{ClusterEpoch, ClusterTag, OpenError, RaftId, WrappingKey};
 
 /// The settings of a log. [`Config::new`] has the defaults; timings must be the same on all managers.
 #[derive(Clone, Debug)]
@@ -15,6 +15,8 @@ pub struct Config {
     /// The directory for the log, the snapshots and the key. Created with mode 0700 if missing; only one log
     /// may use it at a time.
     pub dir: PathBuf,
+    /// Encrypts the key of a new log, and decrypts that of an existing one. See [`crate::wrap_new_key`].
+    pub wrapping_key: Option<WrappingKey>,
     /// The id of this manager.
     pub id: RaftId,
     /// The cluster of this manager.
@@ -67,6 +69,7 @@ impl Config {
     pub fn new(dir: impl Into<PathBuf>, id: RaftId, cluster: ClusterTag) -> Self {
         Self {
             dir: dir.into(),
+            wrapping_key: None,
             id,
             cluster,
             epoch: ClusterEpoch::FIRST,

@@ -26,7 +26,7 @@ use crate::{ClusterEpoch, Config, Member, OpenError};
 pub fn force_new_cluster(config: &Config, me: &Member, tail: u32) -> Result<ClusterEpoch, OpenError> {
     let start = |reason: String| OpenError::Start { dir: config.dir.clone(), reason };
     let identity = Identity { cluster: config.cluster, id: config.id };
-    let dir = Arc::new(Dir::open(&config.dir, identity)?);
+    let dir = Arc::new(Dir::open(&config.dir, identity, config.wrapping_key.as_ref())?);
     // The snapshots must be readable here, as they must when the log is opened.
     let snapshots = Snapshots::open(dir.clone())?;
     let (wal, recovered) = open_wal(&dir, config)?;

@@ -35,7 +35,11 @@ pub fn create_from_backup(
     if exists(&config.dir).map_err(io)? {
         return Err(start("a log already exists there".into()));
     }
-    let dir = Arc::new(Dir::open(&config.dir, Identity { cluster: config.cluster, id: config.id })?);
+    let dir = Arc::new(Dir::open(
+        &config.dir,
+        Identity { cluster: config.cluster, id: config.id },
+        config.wrapping_key.as_ref(),
+    )?);
     let leader_id = LeaderId { term: TERM, node_id: me.id.0 };
     let last = LogId { leader_id, index };
     let members = BTreeMap::from([(me.id.0, me.contact())]);

@@ -52,7 +52,7 @@ pub fn snapshot(dir: &Path, bytes: &[u8]) {
     let identity = Identity { cluster: ClusterTag(7), id: RaftId(1) };
     let path = dir.join("0000000000000001-0000000000000001.snapshot");
     std::fs::write(path, bytes).expect("the fuzzing directory should be writable");
-    if let Ok(opened) = Dir::open(dir, identity) {
+    if let Ok(opened) = Dir::open(dir, identity, None) {
         drop(Snapshots::open(opened.into()));
     }
     clear(dir);

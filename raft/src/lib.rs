@@ -32,6 +32,7 @@ mod status;
 mod storage;
 mod types;
 mod wire;
+mod wrapping_key;
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -49,8 +50,10 @@ pub use log::Log;
 pub use membership::MemberRole;
 pub use network::{Exchange, Frames, ResponseStream, Transport, Unreachable};
 pub use status::{Role, Status};
+pub use storage::rekey::{is_key_wrapped, unwrap_key, wrap_new_key};
 pub use storage::{exists, wipe};
 pub use wire::{COMMAND_BYTES_MAX, FRAME_BYTES_MAX};
+pub use wrapping_key::WrappingKey;
 
 /// A manager's Raft member ID. **Invariant:** never reused, not even for the same machine after its directory was
 /// wiped. The index of the entry that approved the join is a good choice.

@@ -332,7 +332,7 @@ pub(crate) fn open_wal(dir: &Dir, config: &Config) -> Result<(Wal, Recovered), O
 
 fn open_storage(config: &Config) -> Result<(LogStore, Snapshots, ClusterEpoch), OpenError> {
     let identity = Identity { cluster: config.cluster, id: config.id };
-    let dir = Arc::new(Dir::open(&config.dir, identity)?);
+    let dir = Arc::new(Dir::open(&config.dir, identity, config.wrapping_key.as_ref())?);
     let snapshots = Snapshots::open(dir.clone())?;
     let (wal, recovered) = open_wal(&dir, config)?;
     let epoch = recovered.epoch;

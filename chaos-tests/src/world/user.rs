@@ -464,6 +464,8 @@ impl World {
             endpoint,
             depends_on: Default::default(),
             optional_dependencies: Default::default(),
+            scheduling: None,
+            defaults: Default::default(),
             spelling: None,
         }
     }

@@ -188,6 +188,8 @@ impl SpecOptions {
             },
             depends_on: Default::default(),
             optional_dependencies: Default::default(),
+            scheduling: None,
+            defaults: Default::default(),
             spelling: None,
         };
         apply_job_defaults(&mut spec);

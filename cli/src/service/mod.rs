@@ -25,6 +25,7 @@ pub mod results;
 pub mod revisions;
 pub mod rm;
 pub mod scale;
+mod scheduling;
 pub mod security;
 pub mod update;
 pub mod update_flags;

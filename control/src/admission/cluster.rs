@@ -80,6 +80,9 @@ pub fn init(state: &State, init: &ClusterInit, now: Timestamp) -> AdmissionResul
         epoch: 1,
         level: level::reported_by_node(&init.description).min(level::LATEST),
         rotation: None,
+        unlock_key: None,
+        unlock_key_id: String::new(),
+        manager_locks: Default::default(),
     };
     let join = JoinRequest {
         secret: init.tokens.manager.clone(),
@@ -156,6 +159,7 @@ pub(super) fn update_settings(
         return Err(out_of_sequence("cluster", &cluster.name));
     }
     check_settings(settings)?;
+    crate::namespaces::validate_policy(&settings.policy)?;
     if settings.rebalance_since.is_some() && state.feature_level() < level::REBALANCE {
         return Err(Rejection::FailedPrecondition(
             "rebalancing requires all managers to run this version; upgrade the others first".into(),

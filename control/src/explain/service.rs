@@ -48,6 +48,7 @@ impl Explainer<'_> {
         if let Some(status) = &service.update_status {
             explanation.facts.push(("Update", update(status)));
         }
+        explanation.facts.extend(self.priority_facts(service.id, None));
         let decision = self.state.tasks_of(service.id).find_map(|task| self.lost_node_advice(task));
         explanation.facts.extend(decision.map(|advice| ("What to do", advice)));
         let replaced = self.state.tasks_of(service.id).filter(|task| self.is_replaced(task));

@@ -1,7 +1,9 @@
 //! Services, as users specify them and as the cluster runs them.
 
 use super::{ContainerSpec, Declaration, Dependencies, Endpoint, EndpointMode, EndpointSpec, Labels, Meta};
-use super::{PendingSpec, RestartCondition, Rollout, Spelling, TaskSpec, UpdateConfig, UpdateStatus};
+use super::{
+    PendingSpec, RestartCondition, Rollout, Scheduling, Spelling, TaskSpec, UpdateConfig, UpdateStatus,
+};
 use crate::ids::{ContentId, NetworkId, ServiceId, TaskId};
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -203,12 +205,21 @@ declare! {
         pub depends_on: Dependencies [level 6] [json "DependsOn"],
         /// The dependencies that the service stops waiting for if they fail.
         pub optional_dependencies: BTreeSet<String> [level 7] [json "OptionalDependencies"],
+        /// The priority and the disruption budget, unless the defaults apply.
+        pub scheduling: Option<Scheduling> [level 7] [json "Scheduling"],
         /// The form in which the last Docker API client submitted the spec.
         pub spelling: Option<Spelling> [level 7] [json elsewhere],
+        /// The settings in `task` that come from the namespace, and that clients do not see as part of the spec.
+        pub defaults: super::TaskDefaults [level 7] [json elsewhere],
     }
 }
 
 impl ServiceSpec {
+    /// The priority of the service's tasks.
+    pub fn priority(&self) -> u32 {
+        self.scheduling.unwrap_or_default().priority
+    }
+
     /// Whether a container of the service mounts this secret or config.
     pub fn uses_content(&self, content: ContentId) -> bool {
         let mut files = self.task.containers.iter().flat_map(|container| container.options.content_files());
@@ -237,6 +248,8 @@ impl ServiceSpec {
             endpoint: EndpointSpec::default(),
             depends_on: Dependencies::new(),
             optional_dependencies: Default::default(),
+            defaults: Default::default(),
+            scheduling: None,
             spelling: None,
         }
     }

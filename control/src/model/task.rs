@@ -229,6 +229,10 @@ declare! {
         pub reason: Option<TaskReason> [level 7],
         /// The reason code of [`Task::note`], while the task has no node.
         pub pending_reason: Option<PendingReason> [level 7],
+        /// The node that holds resources for this pending task, while the tasks that it has preempted stop.
+        pub nominated_node: Option<NodeId> [level 7],
+        /// When the task was preempted, if it was.
+        pub preempted_at: Option<Timestamp> [level 7] [wire preempted_at_ms],
     }
 }
 

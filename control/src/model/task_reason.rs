@@ -67,6 +67,8 @@ declare! {
         Version = "version",
         /// A node that is ready and active.
         Node = "node",
+        /// Capacity in the quota of its namespace.
+        Quota = "quota",
         /// Anything else, such as an IP address or a node that satisfies an affinity rule.
         Other = "other",
     }

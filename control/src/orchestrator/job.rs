@@ -27,7 +27,10 @@ pub(super) fn run(builder: &mut PlanBuilder, service: &Service) -> bool {
         let done = is_done(tasks);
         for task in tasks.iter().filter(|task| task.is_live() && task.is_wanted()) {
             // A task whose node seemed lost may have completed in the meantime.
-            if done || update::is_drained(builder.state(), task) {
+            if done
+                || update::is_drained(builder.state(), task)
+                    && !update::is_held_by_budget(builder.state(), task)
+            {
                 builder.stop_or_remove_task(task);
             }
         }

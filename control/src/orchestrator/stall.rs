@@ -45,14 +45,19 @@ pub(super) fn stalled_slots(builder: &mut PlanBuilder, service: &Service, slots:
         let fits = cache
             .entry(differ.then_some(slot))
             .or_insert_with(|| node_set.can_place(state, &former, ports.clone()));
-        (!*fits).then_some(slot)
+        (!*fits || crate::quota::is_held(&task)).then_some(slot)
     };
     waiting.into_iter().filter_map(unschedulable).collect()
 }
 
-/// Whether the scheduler found no node for the task.
+/// Whether the scheduler found no node for the task, or its quota holds it back.
 fn is_unschedulable(task: &Task) -> bool {
-    task.observed == Observed::Pending && task.node.is_none() && task.is_wanted() && !task.note.is_empty()
+    task.observed == Observed::Pending
+        && task.node.is_none()
+        && task.is_wanted()
+        && !task.note.is_empty()
+        && task.status.nominated_node.is_none()
+        || crate::quota::is_held(task)
 }
 
 /// Services with slots that wait for a node, if they are being updated or were updated before.

@@ -11,10 +11,10 @@ use super::filter::{self, FilterFailure};
 use super::node_capacity::{HostPorts, NodeCapacity, host_ports};
 use super::node_set::{NodeSet, TaskChange};
 use crate::ids::{NodeId, ServiceId};
-use crate::model::matching;
 use crate::model::{
     AffinityRule, ConstraintKey, Effect, PlacementPreference, PlacementStrategy, Task, TaskSpec,
 };
+use crate::model::{matching, sibling};
 use crate::state::State;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -87,6 +87,7 @@ struct AffinityTerm {
 /// The possible nodes for tasks of one service and spec, best first.
 pub(super) struct CandidateGroup {
     service: ServiceId,
+    service_name: String,
     spec_version: u64,
     pub(super) spec: Arc<TaskSpec>,
     pub(super) ports: HostPorts,
@@ -135,6 +136,7 @@ impl CandidateGroup {
         let service = state.service(task.service);
         let mut group = Self {
             service: task.service,
+            service_name: task.service_name.clone(),
             spec_version: task.spec_version,
             ports: host_ports(service.map(AsRef::as_ref)),
             strategy: spec.placement.strategy.unwrap_or(node_set.strategy),
@@ -235,7 +237,12 @@ impl CandidateGroup {
     }
 
     fn check_eligibility(&self, capacity: &NodeCapacity) -> Option<FilterFailure> {
-        filter::check_eligibility(capacity, &self.spec, self.disk_pressure_nodes.contains(&capacity.node.id))
+        filter::check_eligibility(
+            capacity,
+            &self.service_name,
+            &self.spec,
+            self.disk_pressure_nodes.contains(&capacity.node.id),
+        )
     }
 
     fn static_score(&self, capacity: &NodeCapacity) -> StaticScore {
@@ -483,7 +490,8 @@ fn affinity_terms(
         total_tasks: 0,
     };
     for rule in &task.spec.placement.affinities {
-        let target = state.service_by_name(&rule.service).map(|service| service.id);
+        let target =
+            state.service_by_name(&sibling(&task.service_name, &rule.service)).map(|service| service.id);
         let over = rule.topology_key.as_ref().map(|key| column(node_set, key));
         let domain_suffix =
             rule.topology_key.as_ref().map_or(String::new(), |key| format!(" in the same {key}"));

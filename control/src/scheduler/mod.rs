@@ -14,6 +14,7 @@ mod movable;
 mod node_capacity;
 mod node_set;
 pub(crate) mod placement_group;
+mod preemption;
 
 use crate::model::{AffinityRule, NodeStatus, Observed, Task, TaskSpec};
 use crate::plan::PlanBuilder;
@@ -27,10 +28,13 @@ pub(crate) use filter::{DisplayBytes, DisplayCpus};
 pub(crate) use movable::movable_tasks;
 use node_capacity::NodeCapacity;
 pub(crate) use node_set::NodeSet;
+use preemption::{Preemption, scheduling_of};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub(crate) fn schedule(builder: &mut PlanBuilder) {
+/// Places the pending tasks. Stops early to return a [`Change::Preempt`], after which the caller schedules again.
+pub(crate) fn schedule(builder: &mut PlanBuilder) -> Option<Change> {
     let mut pending: Vec<Arc<Task>> = builder
         .state()
         .unscheduled_tasks()
@@ -38,29 +42,50 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) {
         .cloned()
         .collect();
     if pending.is_empty() {
-        return;
+        return None;
     }
     if let ReachableNodes::Wait(until) = builder.reachable_nodes {
-        return builder.wake_at(until);
+        builder.wake_at(until);
+        return None;
     }
-    pending.sort_by_key(|task| task.meta.number);
+    pending.sort_by_cached_key(|task| {
+        let priority = scheduling_of(builder.state(), task).priority;
+        (task.status.nominated_node.is_none(), Reverse(priority), task.meta.number)
+    });
     let mut node_set = NodeSet::from_cache(builder);
     if let ReachableNodes::Without(no_heartbeat) = &builder.reachable_nodes {
         node_set.avoid_nodes(no_heartbeat);
     }
-    let mut assign = |builder: &mut PlanBuilder, task: &Task| {
+    let assign = |builder: &mut PlanBuilder, node_set: &mut NodeSet, task: &Task| {
         let found = node_set.place_task(builder.state(), task);
         let Some((node, claims)) = found else { return false };
         builder.propose(Change::Assign { task: task.id, node, claims });
         placement_group::assign_volume_homes(builder, task, node);
         true
     };
-    let mut waiting = pending;
-    waiting.retain(|task| !assign(builder, task));
+    let (mut waiting, mut preemption) = (Vec::new(), None);
+    for task in pending {
+        if assign(builder, &mut node_set, &task) {
+            continue;
+        }
+        let preemption = preemption.get_or_insert_with(|| Preemption::new(builder.state()));
+        if let Some(step) = preemption.consider(builder, &mut node_set, &task) {
+            return Some(step);
+        }
+        match preemption.awaited_nodes.get(&task.id) {
+            Some(host) => {
+                let which = if task.status.nominated_node.is_some() { "preempted" } else { "other" };
+                let note = format!("waiting for {which} tasks to stop on {host}");
+                builder.record_pending_reason(&task, &note, Some(crate::model::PendingReason::Other));
+            }
+            None => waiting.push(task),
+        }
+    }
+    let preemption = preemption?;
     // Tasks that were just placed may satisfy the affinity rules of others.
     loop {
         let before = waiting.len();
-        waiting.retain(|task| !has_affinity(task) || !assign(builder, task));
+        waiting.retain(|task| !has_affinity(task) || !assign(builder, &mut node_set, task));
         if waiting.len() == before {
             break;
         }
@@ -69,13 +94,17 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) {
     let mut notes = BTreeMap::new();
     for task in waiting {
         let key = (task.service, task.spec_version, bound_nodes::for_task(builder.state(), &task));
+        let obstacle = preemption.obstacle(&key).map_or(String::new(), |obstacle| format!("; {obstacle}"));
         let note = notes.entry(key).or_insert_with(|| {
-            node_set.filter_failures(builder.state(), &task).map(|no| (no.to_string(), no.pending_reason()))
+            node_set
+                .filter_failures(builder.state(), &task)
+                .map(|no| (format!("{no}{obstacle}"), no.pending_reason()))
         });
         if let Some((note, reason)) = note {
             builder.record_pending_reason(&task, note, Some(*reason));
         }
     }
+    None
 }
 
 /// Whether a task has an affinity rule (as opposed to anti-affinity).
@@ -89,12 +118,20 @@ pub(crate) fn filter_failures(state: &State, now: Timestamp, task: &Task) -> Opt
 }
 
 /// Why no node is eligible for this spec, regardless of free capacity; `None` if one is.
-pub(crate) fn eligibility_failures(state: &State, spec: &TaskSpec) -> Option<filter::FilterFailures> {
+pub(crate) fn eligibility_failures(
+    state: &State,
+    service_name: &str,
+    spec: &TaskSpec,
+) -> Option<filter::FilterFailures> {
     let mut refusals = filter::FilterFailures::default();
     for node in state.nodes().filter(|node| node.status != NodeStatus::Left) {
         let capacity = NodeCapacity::new(state, node, state.cluster_time(), None, &BTreeMap::new());
         let may_be_bound = spec.volumes().next().is_some();
-        refusals.add(filter::check_eligibility(&capacity, spec, may_be_bound)?, &capacity, spec);
+        refusals.add(
+            filter::check_eligibility(&capacity, service_name, spec, may_be_bound)?,
+            &capacity,
+            spec,
+        );
     }
     Some(refusals)
 }

@@ -7,8 +7,8 @@ use super::filter::{FilterFailure, FilterFailures};
 use super::group::{CandidateGroup, Score};
 use super::node_capacity::{HostPorts, NodeCapacity, all_host_ports, host_ports};
 use crate::ids::{NodeId, ServiceId, TaskId};
-use crate::model::matching;
 use crate::model::{AffinityRule, ConstraintKey, Node, PlacementStrategy, ResourceClaims, Slot, Task};
+use crate::model::{matching, sibling};
 use crate::plan::PlanBuilder;
 use crate::state::State;
 use crate::time::Timestamp;
@@ -87,7 +87,7 @@ impl NodeSet {
             let rules = service.spec.task.placement.affinities.iter();
             for rule in rules.filter(|rule| rule.rule == AffinityRule::Apart && rule.weight.is_none()) {
                 anti_affine_services
-                    .entry(rule.service.clone())
+                    .entry(sibling(&service.spec.name, &rule.service))
                     .or_default()
                     .push((service.id, rule.topology_key.clone()));
             }
@@ -139,6 +139,11 @@ impl NodeSet {
         capacity.count(task.service);
         self.change_log.push((index, task.service, TaskChange::Given));
         Some((capacity.node.id, claims))
+    }
+
+    /// Whether a rebalance is moving the task's slot.
+    pub(super) fn is_moving(&self, task: &Task) -> bool {
+        self.moving_slots.contains(&(task.service, task.slot))
     }
 
     pub(super) fn index_of(&self, node: NodeId) -> Option<u32> {

@@ -236,6 +236,7 @@ impl Local {
             }],
             epoch: epoch.0,
             superseded: None,
+            lock: cluster.unlock_key.clone().map(crate::identity::lock::DiskLock::new),
         };
 
         // Without an identity, any files here are left from an unfinished attempt.
@@ -248,6 +249,7 @@ impl Local {
             cluster: cluster.id,
             epoch,
             uses_wan_timeouts: host_services.config.uses_wan_timeouts,
+            disk_key: identity.disk_key(),
         };
         let me =
             rswarm_raft::Member { id: RaftId(member_id.0), addr: advertise.to_string(), node: node.clone() };
@@ -275,6 +277,7 @@ impl Local {
             addr: advertise.to_string(),
             epoch: epoch.0,
             manager_token,
+            unlock_key: cluster.unlock_key.clone().map(|key| key.0).unwrap_or_default(),
             nodes,
             made_at_ms: header.made_at_ms,
             services,

@@ -37,6 +37,7 @@ impl Local {
             addr,
             epoch: epoch.0,
             warnings: Vec::new(),
+            unlock_key: cluster.unlock_key.clone().map(|key| key.0).unwrap_or_default(),
         })
     }
 

@@ -1,6 +1,7 @@
 //! A node's identity: its certificate, the cluster's root, and the file that holds them.
 
 pub mod ca;
+pub mod lock;
 pub mod tls;
 pub mod token;
 mod trust;
@@ -9,6 +10,7 @@ use crate::failpoint;
 use anyhow::{Context, Result};
 use rswarm_containers::disk;
 use rswarm_control::ids::{ClusterId, NodeId};
+use rswarm_control::model::SecretString;
 use rswarm_proto::v1 as pb;
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -67,6 +69,9 @@ pub struct Identity {
     /// The later cluster epoch that has superseded this manager's log, if any.
     #[serde(default)]
     pub superseded: Option<u64>,
+    /// The keys that encrypt `key_pem` on disk, on a manager with autolock.
+    #[serde(skip)]
+    pub lock: Option<lock::DiskLock>,
 }
 
 fn first_epoch() -> u64 {
@@ -75,6 +80,27 @@ fn first_epoch() -> u64 {
 
 const FILE: &str = "identity.json";
 const FORMAT: u32 = 1;
+/// The format in which `key_pem` is encrypted.
+const LOCKED_FORMAT: u32 = 2;
+
+/// The error of [`Identity::load`] for a manager with autolock.
+#[derive(thiserror::Error)]
+#[error("this manager is locked")]
+pub struct LockedIdentity(Box<Identity>);
+
+impl std::fmt::Debug for LockedIdentity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LockedIdentity")
+    }
+}
+
+impl LockedIdentity {
+    /// The decrypted identity; `None` if the key is wrong.
+    pub fn decrypt(&self, key: &SecretString) -> Option<Identity> {
+        let (lock, key_pem) = lock::DiskLock::unseal(&self.0.key_pem, key)?;
+        Some(Identity { format: FORMAT, key_pem, lock: Some(lock), ..Identity::clone(&self.0) })
+    }
+}
 
 impl Identity {
     /// The format that this version writes.
@@ -90,6 +116,9 @@ impl Identity {
         };
         let damaged = || format!("{} is corrupt; restore it or run `rswarm leave --force`", path.display());
         let identity: Self = serde_json::from_slice(&text).with_context(damaged)?;
+        if identity.format == LOCKED_FORMAT {
+            return Err(LockedIdentity(Box::new(identity)).into());
+        }
         anyhow::ensure!(
             identity.format == FORMAT,
             "{} has format {}, but this version of rswarm only supports format {FORMAT}",
@@ -109,6 +138,11 @@ impl Identity {
             addr.parse::<SocketAddr>().with_context(|| format!("invalid address `{addr}`"))?;
         }
         Ok(())
+    }
+
+    /// The key that wraps the log's key, on a manager with autolock.
+    pub fn disk_key(&self) -> Option<rswarm_raft::WrappingKey> {
+        self.lock.as_ref().map(|lock| lock.disk_key.clone())
     }
 
     /// All trusted roots (PEM). The first is the one that join tokens pin.
@@ -133,7 +167,9 @@ impl Identity {
 
     /// Writes the file atomically and durably: after a power cut either the old or the new version exists.
     pub fn save(&self, dir: &Path) -> Result<()> {
-        let json = serde_json::to_vec_pretty(self)?;
+        let sealed = self.lock.as_ref().map(|lock| lock.seal(&self.key_pem));
+        let locked = sealed.map(|key_pem| Self { format: LOCKED_FORMAT, key_pem, ..self.clone() });
+        let json = serde_json::to_vec_pretty(locked.as_ref().unwrap_or(self))?;
         disk::write_with_failpoints(&dir.join(FILE), &json, |step| {
             failpoint::abort_if_armed(&format!("identity.{step}"))
         })
@@ -180,6 +216,7 @@ mod tests {
             raft_id: Some(4),
             epoch: 1 << 32 | 7,
             superseded: Some(2 << 32 | 8),
+            lock: None,
         }
     }
 

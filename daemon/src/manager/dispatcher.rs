@@ -402,6 +402,7 @@ fn follower_manager_list(manager: &Manager, node: NodeId) -> pb::ManagerList {
     let role = pb::Role::Unspecified.into();
     pb::ManagerList {
         role,
+        unlock_key: String::new(),
         ..ManagerList::from_cluster(manager.cluster()).for_node(&node.to_string(), existing)
     }
 }

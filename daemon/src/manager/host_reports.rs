@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use crate::clock;
 use rswarm_control::ids::NodeId;
 use rswarm_control::model::{NodeCondition, Subnet};
-use rswarm_control::{conditions, level};
+use rswarm_control::{autolock, conditions, level};
 use rswarm_proto::v1 as pb;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -18,7 +18,7 @@ const REPORTED_MAX: usize = 2000;
 pub async fn record(cluster: &Cluster, node: NodeId, mut reports: watch::Receiver<pb::HostReport>) {
     while reports.changed().await.is_ok() {
         loop {
-            let pb::HostReport { routes, conditions } = reports.borrow_and_update().clone();
+            let pb::HostReport { routes, conditions, unlock_key_id } = reports.borrow_and_update().clone();
             let routes: Vec<Subnet> = routes.into_iter().filter_map(|route| route.try_into().ok()).collect();
             let reported = conditions.into_iter().take(REPORTED_MAX);
             let reported: Vec<NodeCondition> = reported.filter_map(|wire| wire.try_into().ok()).collect();
@@ -27,16 +27,18 @@ pub async fn record(cluster: &Cluster, node: NodeId, mut reports: watch::Receive
             // The result also depends on the feature level and peer status, which change without a new report.
             let may_change = state.feature_level() < level::NODE_CONDITIONS
                 || reported.iter().any(|condition| condition.peer.is_some());
-            let change = conditions::record_report(&state, node, &routes, &reported, now);
+            let mut changes =
+                Vec::from_iter(conditions::record_report(&state, node, &routes, &reported, now));
+            changes.extend(autolock::record_report(&state, node, &unlock_key_id));
             drop(state);
-            match change {
-                Some(change) => {
-                    if let Err(error) = cluster.commit(vec![change], now).await {
+            match changes.is_empty() {
+                false => {
+                    if let Err(error) = cluster.commit(changes, now).await {
                         tracing::warn!(%node, %error, "cannot record the node's conditions, trying again");
                     }
                 }
-                None if may_change => {}
-                None => break,
+                true if may_change => {}
+                true => break,
             }
             tokio::time::sleep(WRITE_INTERVAL).await;
         }

@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::leader_hint;
 use super::replication_lag::ReplicationLag;
 use rswarm_control::level;
-use rswarm_control::model::{Cluster as Model, Node, Role};
+use rswarm_control::model::{Cluster as Model, Node, Role, SecretString};
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
@@ -24,6 +24,7 @@ pub struct ManagerList {
     voters: BTreeMap<String, u64>,
     leader: String,
     epoch: u64,
+    unlock_key: Option<SecretString>,
     /// The managers that accept no log entries, each with the Unix time in milliseconds at which it fell behind.
     lagging_since: BTreeMap<u64, u64>,
     /// The trusted root certificates, in a cluster that supports rotation.
@@ -48,6 +49,7 @@ impl ManagerList {
             voters: status.voters.iter().map(|voter| (voter.node.clone(), voter.id.0)).collect(),
             leader: leader_hint(&status).map(|leader| leader.node).unwrap_or_default(),
             epoch: status.epoch.0,
+            unlock_key: state.cluster().and_then(|cluster| cluster.unlock_key.clone()),
             lagging_since: BTreeMap::new(),
             roots: state
                 .cluster()
@@ -67,6 +69,8 @@ impl ManagerList {
             }
         };
         let behind = |manager: &pb::Manager| self.lagging_since.get(&manager.raft_id).copied().unwrap_or(0);
+        let unlock_key =
+            self.unlock_key.as_ref().filter(|_| node.is_some_and(|node| node.role == Role::Manager));
         let managers = self.managers.iter();
         pb::ManagerList {
             managers: managers
@@ -76,6 +80,7 @@ impl ManagerList {
             raft_id: member_id,
             leader_id: self.leader.clone(),
             epoch: self.epoch,
+            unlock_key: unlock_key.map(|key| key.0.clone()).unwrap_or_default(),
         }
     }
 }

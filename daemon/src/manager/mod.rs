@@ -22,6 +22,7 @@ pub mod session_progress;
 pub mod session_state;
 pub mod threads;
 pub mod transport;
+mod volume_quotas;
 mod volumes;
 
 pub use leader_hint::{leader_hint, leader_seen_within};
@@ -59,6 +60,7 @@ pub struct LogLocation {
     pub epoch: ClusterEpoch,
     /// Whether to use longer Raft timeouts, for wide-area networks.
     pub uses_wan_timeouts: bool,
+    pub disk_key: Option<rswarm_raft::WrappingKey>,
 }
 
 impl LogLocation {
@@ -67,7 +69,7 @@ impl LogLocation {
         let defaults =
             Config::new(raft_dir(&self.state_dir), RaftId(self.member_id), ClusterTag(self.cluster.0));
         let paced = if self.uses_wan_timeouts { defaults.wide_area() } else { defaults };
-        Config { epoch: self.epoch, ..paced }
+        Config { epoch: self.epoch, wrapping_key: self.disk_key.clone(), ..paced }
     }
 }
 
@@ -275,6 +277,10 @@ async fn begin_leadership(
     );
     let orders = supervisor::supervise("certificates", stop.clone(), move || orders.clone().run());
     tracker.spawn(stop.clone().run_until_cancelled_owned(orders));
+    let (of, nodes) = (cluster.clone(), dialer.clone());
+    let measure = move || volume_quotas::run(of.clone(), nodes.clone());
+    let measure = supervisor::supervise("volume quotas", stop.clone(), measure);
+    tracker.spawn(stop.clone().run_until_cancelled_owned(measure));
     let (listed, manager_list) = watch::channel(Arc::new(manager_list::ManagerList::from_cluster(cluster)));
     let of = cluster.clone();
     let roster_reconciler = supervisor::supervise("roster", stop.clone(), move || {

@@ -4,6 +4,7 @@
 use super::{Denial, Member};
 use crate::agent::{self, MemberStatus};
 use crate::identity::Identity;
+use crate::identity::lock::DiskLock;
 use crate::manager::{LogLocation, Manager, log_identity};
 use anyhow::{Context, Result, bail, ensure};
 use rswarm_control::ids::ClusterId;
@@ -32,7 +33,14 @@ pub(super) fn log_location(
     patient: bool,
 ) -> LogLocation {
     let epoch = ClusterEpoch(identity.epoch);
-    LogLocation { state_dir: state_dir.to_owned(), member_id, cluster, epoch, uses_wan_timeouts: patient }
+    LogLocation {
+        state_dir: state_dir.to_owned(),
+        member_id,
+        cluster,
+        epoch,
+        uses_wan_timeouts: patient,
+        disk_key: identity.disk_key(),
+    }
 }
 
 impl Denial {
@@ -164,7 +172,7 @@ impl Member {
     }
 
     /// Updates the identity, saving it to disk first.
-    fn change_identity(&self, change: impl FnOnce(&mut Identity)) -> Result<Identity> {
+    pub(super) fn change_identity(&self, change: impl FnOnce(&mut Identity)) -> Result<Identity> {
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = identity.clone();
         change(&mut next);
@@ -172,6 +180,7 @@ impl Member {
             && next.managers == identity.managers
             && next.advertises_own == identity.advertises_own
             && next.epoch == identity.epoch
+            && next.lock == identity.lock
             && next.superseded == identity.superseded;
         if !same {
             next.save(&self.state_dir)?;
@@ -196,6 +205,10 @@ impl Member {
         }
         let identity = self.change_identity(|identity| {
             identity.raft_id = should_manage.then_some(list.raft_id);
+            if should_manage && !is_managing && identity.lock.is_none() {
+                // The log of a promoted node is locked from its first entry.
+                identity.lock = DiskLock::from_leader(&list.unlock_key);
+            }
             identity.epoch = identity.epoch.max(list.epoch);
             identity.managers = list.managers.iter().map(Into::into).collect();
         })?;

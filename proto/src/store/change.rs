@@ -12,7 +12,7 @@ use rswarm_control::{RequestId, level};
 messages! {
     Cluster = disk::Cluster {
         id, meta, name, id_seed, ca_cert_pem, ca_key_pem, tokens, settings, default_network, epoch,
-        level, rotation;
+        level, rotation, unlock_key, unlock_key_id, manager_locks;
         |cluster| {
             cluster.level = cluster.level.max(level::OLDEST);
             Ok(())

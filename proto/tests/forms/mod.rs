@@ -201,6 +201,7 @@ fn from_node() -> BTreeMap<String, Vec<u8>> {
         What::Host(pb::HostReport {
             routes: vec![pb::Subnet { base: 10 << 24, prefix: 16 }],
             conditions: node.conditions,
+            unlock_key_id: String::new(),
         }),
         What::Volumes(pb::VolumeNames {
             names: vec!["data".into(), "shard-1".into()],
@@ -237,6 +238,7 @@ fn to_node() -> BTreeMap<String, Vec<u8>> {
             wall_ms: 0,
         }),
         What::Managers(pb::ManagerList {
+            unlock_key: String::new(),
             managers: vec![manager],
             role: pb::Role::Manager.into(),
             raft_id: 5,

@@ -3,6 +3,7 @@
 pub(crate) mod log;
 pub(crate) mod machine;
 pub(crate) mod medium;
+pub(crate) mod rekey;
 mod seal;
 pub(crate) mod snapshot;
 pub(crate) mod wal;
@@ -19,7 +20,7 @@ use tokio::task::JoinError;
 pub(crate) use seal::{MasterKey, sync_dir};
 
 use crate::disk::DiskGauge;
-use crate::{ClusterTag, OpenError, RaftId};
+use crate::{ClusterTag, OpenError, RaftId, WrappingKey};
 
 /// The format version of all files. Files with another version are rejected.
 const FORMAT: u32 = 1;
@@ -63,7 +64,11 @@ pub(crate) struct Dir {
 }
 
 impl Dir {
-    pub(crate) fn open(path: &Path, identity: Identity) -> Result<Self, OpenError> {
+    pub(crate) fn open(
+        path: &Path,
+        identity: Identity,
+        wrapping: Option<&WrappingKey>,
+    ) -> Result<Self, OpenError> {
         std::fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -71,7 +76,8 @@ impl Dir {
             .map_err(|error| OpenError::io(path, error))?;
         let lock = lock(path)?;
         let used = !wal::segment_numbers(path).map_err(|error| OpenError::io(path, error))?.is_empty();
-        let key = MasterKey::load_or_create(path, !used)?;
+        let key = MasterKey::load(path, !used, wrapping)?;
+        seal::settle_staged_files(path)?;
         Ok(Self {
             path: path.to_owned(),
             identity,
@@ -145,7 +151,9 @@ pub fn wipe(dir: &Path) -> Result<(), OpenError> {
             let file = file?;
             let name = file.file_name();
             let ours = name.to_str().is_some_and(|name| {
-                [".wal", ".snapshot", ".tmp", ".spare"].iter().any(|suffix| name.ends_with(suffix))
+                [".wal", ".snapshot", ".tmp", ".spare", ".rekeyed"]
+                    .iter()
+                    .any(|suffix| name.ends_with(suffix))
             });
             if ours {
                 std::fs::remove_file(file.path())?;
@@ -182,7 +190,7 @@ mod tests {
         async fn build(&self) -> Result<(tempfile::TempDir, LogStore, Machine), StorageError<Types>> {
             let root = tempfile::tempdir().unwrap();
             std::fs::copy(self.0.path().join("raft.key"), root.path().join("raft.key")).unwrap();
-            let dir = Arc::new(Dir::open(root.path(), IDENTITY).unwrap());
+            let dir = Arc::new(Dir::open(root.path(), IDENTITY, None).unwrap());
             let snapshots = Snapshots::open(dir.clone()).unwrap();
             let (wal, recovered) = Wal::open(
                 &dir.path,
@@ -219,7 +227,7 @@ mod tests {
     #[test]
     fn the_last_two_snapshots_are_kept_and_the_newest_is_found_again() {
         let root = tempfile::tempdir().unwrap();
-        let dir = Arc::new(Dir::open(root.path(), IDENTITY).unwrap());
+        let dir = Arc::new(Dir::open(root.path(), IDENTITY, None).unwrap());
         let snapshots = Snapshots::open(dir.clone()).unwrap();
         let bytes = vec![7; 2 * CHUNK_BYTES + 5];
         for index in [3, 5, 9] {
@@ -243,7 +251,7 @@ mod tests {
     #[test]
     fn a_corrupt_snapshot_is_passed_over_for_the_one_before() {
         let root = tempfile::tempdir().unwrap();
-        let dir = Arc::new(Dir::open(root.path(), IDENTITY).unwrap());
+        let dir = Arc::new(Dir::open(root.path(), IDENTITY, None).unwrap());
         let snapshots = Snapshots::open(dir.clone()).unwrap();
         make(&snapshots, 3, b"good");
         let newest = make(&snapshots, 5, &[1; 100]);
@@ -263,22 +271,22 @@ mod tests {
     #[test]
     fn a_closed_log_adopts_no_snapshot() {
         let root = tempfile::tempdir().unwrap();
-        let dir = Arc::new(Dir::open(root.path(), IDENTITY).unwrap());
+        let dir = Arc::new(Dir::open(root.path(), IDENTITY, None).unwrap());
         let snapshots = Snapshots::open(dir).unwrap();
         let late = snapshots.create(snapshot_of(3)).unwrap().finish().unwrap();
         snapshots.close();
         assert!(snapshots.install(late).is_err());
-        let next = Dir::open(root.path(), IDENTITY).expect("the directory is free");
+        let next = Dir::open(root.path(), IDENTITY, None).expect("the directory is free");
         assert!(Snapshots::open(Arc::new(next)).unwrap().newest().is_none());
     }
 
     #[test]
     fn a_directory_is_used_by_one_manager_at_a_time() {
         let root = tempfile::tempdir().unwrap();
-        let first = Dir::open(root.path(), IDENTITY).unwrap();
-        assert!(matches!(Dir::open(root.path(), IDENTITY), Err(OpenError::Busy { .. })));
+        let first = Dir::open(root.path(), IDENTITY, None).unwrap();
+        assert!(matches!(Dir::open(root.path(), IDENTITY, None), Err(OpenError::Busy { .. })));
         assert!(matches!(wipe(root.path()), Err(OpenError::Busy { .. })));
         drop(first);
-        Dir::open(root.path(), IDENTITY).unwrap();
+        Dir::open(root.path(), IDENTITY, None).unwrap();
     }
 }

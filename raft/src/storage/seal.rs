@@ -12,18 +12,19 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
 
-use crate::OpenError;
+use crate::{OpenError, WrappingKey};
 
 /// Number of bytes that sealing adds to a record.
 pub(crate) const TAG_BYTES: usize = 16;
 pub(crate) const SALT_BYTES: usize = 16;
 
-const KEY_FILE: &str = "raft.key";
+pub(super) const KEY_FILE: &str = "raft.key";
 const KEY_MAGIC: &[u8; 8] = b"RSWRKEY1";
 const KEY_FILE_BYTES: usize = 8 + 4 + 32 + 12 + 48 + 4;
-/// The key is stored in plain form. Other values are reserved for keys protected by an unlock key; the file
-/// already has room for salt, nonce and tag.
+/// The key is stored in plain form.
 const WRAP_NONE: u32 = 0;
+/// The key is encrypted with a [`WrappingKey`].
+const WRAP_AES_GCM: u32 = 1;
 
 pub(crate) struct MasterKey([u8; 32]);
 
@@ -32,12 +33,20 @@ impl MasterKey {
     #[cfg(any(test, feature = "fuzz"))]
     pub(crate) const FUZZ: Self = Self([7; 32]);
 
-    /// Reads the key in `dir`. A missing key is created only if `fresh` is set, meaning no encrypted file exists yet.
+    #[cfg(test)]
     pub(crate) fn load_or_create(dir: &Path, fresh: bool) -> Result<Self, OpenError> {
+        Self::load(dir, fresh, None)
+    }
+
+    /// Reads the key in `dir`. A missing key is created only if `fresh` is set, meaning no encrypted file exists yet.
+    pub(super) fn load(dir: &Path, fresh: bool, wrapping: Option<&WrappingKey>) -> Result<Self, OpenError> {
         let path = dir.join(KEY_FILE);
         match File::open(&path) {
-            Ok(file) => Self::read(file, &path),
-            Err(error) if fresh && error.kind() == io::ErrorKind::NotFound => Self::create(dir, &path),
+            Ok(file) => Self::read(file, &path, wrapping),
+            Err(error) if fresh && error.kind() == io::ErrorKind::NotFound => {
+                let key = Self::generate();
+                key.store(dir, wrapping).map(|()| key)
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(OpenError::damaged(&path, 0, "the key is missing"))
             }
@@ -45,7 +54,7 @@ impl MasterKey {
         }
     }
 
-    fn read(file: File, path: &Path) -> Result<Self, OpenError> {
+    fn read(file: File, path: &Path, wrapping: Option<&WrappingKey>) -> Result<Self, OpenError> {
         let mut bytes = Vec::with_capacity(KEY_FILE_BYTES);
         file.take(KEY_FILE_BYTES as u64 + 1)
             .read_to_end(&mut bytes)
@@ -59,21 +68,32 @@ impl MasterKey {
             return Err(damaged("key file checksum mismatch"));
         }
         if body[8..12] != WRAP_NONE.to_le_bytes() {
-            return Err(OpenError::Locked { file: path.to_owned() });
+            // A wrong key must not count as damage, which makes a manager discard its log.
+            let wrapping = wrapping.filter(|_| body[8..12] == WRAP_AES_GCM.to_le_bytes());
+            let key = wrapping.and_then(|wrapping| wrapping.decrypt(KEY_FILE, &body[44..])?.try_into().ok());
+            return key.map(Self).ok_or_else(|| OpenError::Locked { file: path.to_owned() });
         }
         let mut key = [0; 32];
         key.copy_from_slice(&body[56..88]);
         Ok(Self(key))
     }
 
-    fn create(dir: &Path, path: &Path) -> Result<Self, OpenError> {
-        let key = random_bytes::<32>();
+    pub(super) fn generate() -> Self {
+        Self(random_bytes())
+    }
+
+    /// Replaces the key file atomically.
+    pub(super) fn store(&self, dir: &Path, wrapping: Option<&WrappingKey>) -> Result<(), OpenError> {
+        let path = &dir.join(KEY_FILE);
+        let (method, key) = match wrapping {
+            Some(wrapping) => (WRAP_AES_GCM, wrapping.wrap(KEY_FILE, &self.0)),
+            None => (WRAP_NONE, [&[0; 12][..], &self.0, &[0; TAG_BYTES]].concat()),
+        };
         let mut bytes = Vec::with_capacity(KEY_FILE_BYTES);
         bytes.extend_from_slice(KEY_MAGIC);
-        bytes.extend_from_slice(&WRAP_NONE.to_le_bytes());
-        bytes.extend_from_slice(&[0; 32 + 12]);
+        bytes.extend_from_slice(&method.to_le_bytes());
+        bytes.extend_from_slice(&[0; 32]);
         bytes.extend_from_slice(&key);
-        bytes.extend_from_slice(&[0; TAG_BYTES]);
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
 
         let write = || {
@@ -85,8 +105,7 @@ impl MasterKey {
             std::fs::rename(&tmp, path)?;
             sync_dir(dir)
         };
-        write().map_err(|error| OpenError::io(path, error))?;
-        Ok(Self(key))
+        write().map_err(|error| OpenError::io(path, error))
     }
 
     /// The key of one file, derived from the kind of file (`purpose`, which includes the owner's identity)
@@ -97,6 +116,38 @@ impl MasterKey {
         let okm = prk.expand(&info, &AES_256_GCM).expect("an AES key is a valid length for HKDF");
         FileKey(LessSafeKey::new(UnboundKey::from(okm)))
     }
+}
+
+/// Whether the key in `dir` is encrypted.
+pub(super) fn is_wrapped(dir: &Path) -> Result<bool, OpenError> {
+    match MasterKey::load(dir, false, None) {
+        Err(OpenError::Locked { .. }) => Ok(true),
+        other => other.map(|_| false),
+    }
+}
+
+/// The name of a file's copy that is encrypted with the next key.
+pub(super) fn staged_path(path: &Path) -> std::path::PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".rekeyed");
+    name.into()
+}
+
+/// Completes a change of the key if the wrapped key was stored, and reverts it otherwise.
+pub(super) fn settle_staged_files(dir: &Path) -> Result<(), OpenError> {
+    let io = |error| OpenError::io(dir, error);
+    for file in std::fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(io)? {
+        let path = file.path();
+        if path.extension().is_some_and(|extension| extension == "rekeyed") {
+            let settled = match is_wrapped(dir)? {
+                // The new key must be durable before any old file is replaced.
+                true => sync_dir(dir).and_then(|()| std::fs::rename(&path, path.with_extension(""))),
+                false => std::fs::remove_file(&path),
+            };
+            settled.and_then(|()| sync_dir(dir)).map_err(io)?;
+        }
+    }
+    Ok(())
 }
 
 /// Deletes the key, which makes all sealed files unreadable.

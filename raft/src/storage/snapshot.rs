@@ -14,7 +14,7 @@ use std::time::Duration;
 use prost::Message;
 
 use super::medium::is_out_of_space;
-use super::seal::{FileKey, SALT_BYTES, TAG_BYTES, random_bytes, sync_dir};
+use super::seal::{FileKey, SALT_BYTES, TAG_BYTES, random_bytes, staged_path, sync_dir};
 use super::{Dir, FORMAT};
 use crate::OpenError;
 use crate::failpoint::check_failpoint;
@@ -163,6 +163,20 @@ impl Snapshots {
     fn state(&self) -> std::sync::MutexGuard<'_, State> {
         self.state.lock().expect("nothing panics while it holds this lock")
     }
+}
+
+/// Copies each snapshot under the key of `new`. A corrupt one is left behind, since it is never used.
+pub(super) fn stage_rekeyed(old: &Dir, new: &Dir) -> io::Result<()> {
+    for path in complete_files(&old.path)? {
+        if matches!(Reader::verify(old, &path), Err(OpenError::Damaged { .. })) {
+            continue;
+        }
+        let mut reader = Reader::open(old, &path).map_err(io::Error::other)?;
+        let mut writer = Writer::create(new, staged_path(&path), reader.meta.clone(), None)?;
+        io::copy(&mut reader, &mut writer)?;
+        writer.finish()?;
+    }
+    Ok(())
 }
 
 /// A snapshot's file name. Names sort in log order, oldest first.

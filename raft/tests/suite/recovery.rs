@@ -248,3 +248,61 @@ async fn a_log_restored_from_a_backup_continues_and_accepts_new_members() {
     site.close(two).await;
     site.close(one).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_log_survives_a_crash_at_every_step_of_replacing_its_key() {
+    use rswarm_raft::{WrappingKey, is_key_wrapped, unwrap_key, wrap_new_key};
+    type Files = std::collections::BTreeMap<String, Vec<u8>>;
+    let (site, key) = (Site::new(), WrappingKey([1; 32]));
+    let (dir, config) = (site.dir(1), Config { wrapping_key: Some(key.clone()), ..site.config(1) });
+    let read = || -> Files {
+        let files = std::fs::read_dir(&dir).unwrap().flatten();
+        files
+            .map(|file| (file.file_name().into_string().unwrap(), std::fs::read(file.path()).unwrap()))
+            .collect()
+    };
+    let write = |files: &Files| {
+        wipe(&dir).unwrap();
+        files.iter().for_each(|(name, bytes)| std::fs::write(dir.join(name), bytes).unwrap());
+    };
+    let append = async |manager: &Manager, command: &'static str| {
+        manager.log.wait(TIMEOUT, Status::is_leader).await.unwrap();
+        manager.log.propose(Bytes::from(command)).await.unwrap();
+    };
+    let check = async |config: Config| {
+        let manager = site.open_with(config).await.unwrap();
+        append(&manager, "later").await;
+        assert!(manager.journal.has("first") && manager.journal.has("second"));
+        site.close(manager).await;
+    };
+    let manager = site.cluster(1).await.remove(0);
+    append(&manager, "first").await;
+    manager.log.snapshot().await.unwrap();
+    append(&manager, "second").await;
+    site.close(manager).await;
+    let before = read();
+    wrap_new_key(&config).unwrap();
+    let after = read();
+
+    let names = || after.keys().filter(|name| name.ends_with(".wal") || name.ends_with(".snapshot"));
+    let staged = names().map(|name| (format!("{name}.rekeyed"), &after[name]));
+    let renamed = std::iter::once("raft.key".to_owned()).chain(names().cloned());
+    let mut files = before.clone();
+    for (name, bytes) in staged.chain(renamed.map(|name| (name.clone(), &after[&name]))) {
+        files.remove(&format!("{name}.rekeyed"));
+        files.insert(name, bytes.clone());
+        write(&files);
+        check(config.clone()).await;
+    }
+
+    assert!(is_key_wrapped(&dir));
+    for wrapping_key in [None, Some(WrappingKey([2; 32]))] {
+        let opened = site.open_with(Config { wrapping_key, ..site.config(1) }).await;
+        assert!(matches!(opened, Err(OpenError::Locked { .. })));
+    }
+    unwrap_key(&dir, &key).unwrap();
+    check(site.config(1)).await;
+    files.insert("raft.key".into(), before["raft.key"].clone());
+    write(&files);
+    assert!(site.open_with(site.config(1)).await.is_err(), "the old key is useless");
+}

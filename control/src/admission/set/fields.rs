@@ -11,6 +11,13 @@ macro_rules! take {
     (spec $($path:ident).+) => {
         |from, into| into.$($path).+.clone_from(&from.$($path).+)
     };
+    (scheduling $field:ident) => {
+        |from, into| {
+            if let Some(from) = from.scheduling {
+                into.scheduling.get_or_insert_default().$field = from.$field;
+            }
+        }
+    };
     (task $($path:ident).+) => {
         |from, into| Arc::make_mut(&mut into.task).$($path).+.clone_from(&from.task.$($path).+)
     };
@@ -38,6 +45,9 @@ const FIELDS: &[(&str, CopyFieldFn)] = &[
         into.depends_on.clone_from(&from.depends_on);
         into.optional_dependencies.clone_from(&from.optional_dependencies);
     }),
+    ("priority", take!(scheduling priority)),
+    ("preempt", take!(scheduling preempts)),
+    ("max-disrupted", take!(scheduling max_disrupted)),
     ("endpoint-mode", take!(spec endpoint.mode)),
     ("ports", take!(spec endpoint.ports)),
     ("allow", take!(spec endpoint.allow)),
@@ -121,6 +131,8 @@ pub(super) fn keep_undeclared(
     current: &ServiceSpec,
     last: Option<&Declaration>,
 ) {
+    spec.remove_defaults();
+    let current = &*current.as_submitted();
     for (name, take) in FIELDS {
         if !declared.contains(*name) && !last.is_some_and(|last| last.fields.contains(*name)) {
             take(current, spec);

@@ -2,7 +2,7 @@
 //! since the drained node or the replaced spec may be forgotten later.
 
 use crate::model::matching;
-use crate::model::{Availability, Desired, Service, Task, Transition};
+use crate::model::{Availability, Desired, Service, Task, Transition, namespace_of};
 use crate::state::{NewTask, Report, State};
 
 /// Why a task was created.
@@ -59,6 +59,17 @@ pub(super) fn desired_state_reason(state: &State, task: &Task, desired: Desired)
             None => "not needed any more".into(),
         },
         _ => "another task has its slot".into(),
+    }
+}
+
+/// Why a task was stopped in favor of a task of `service`.
+pub(super) fn preemption_reason(service: &Service, victim: &Task) -> Box<str> {
+    let name = service.workload_name();
+    match namespace_of(name) == namespace_of(&victim.service_name) {
+        true => {
+            truncate_reason(&format!("preempted by {name}, which has priority {}", service.spec.priority()))
+        }
+        false => "preempted by a service in another namespace".into(),
     }
 }
 

@@ -104,7 +104,10 @@ impl Transaction {
             self.check_claims(node, claims)?;
         }
         let at = self.proposed_at;
-        self.change_task(id, |task| {
+        let has_preempted = task.status.nominated_node == Some(node);
+        let why = if has_preempted { "it preempted tasks with a lower priority" } else { "" };
+        self.move_task(id, Actor::Managers, why.into(), |task| {
+            task.status.nominated_node = None;
             task.claims.clone_from(claims);
             task.node = Some(node);
             task.observed = Observed::Assigned;
@@ -114,6 +117,45 @@ impl Transaction {
         })?;
         self.state.tasks_by_node.entry(node).or_default().insert(id);
         Ok(())
+    }
+
+    pub(super) fn preempt(
+        &mut self,
+        id: TaskId,
+        node: Option<NodeId>,
+        victims: &[TaskId],
+    ) -> Result<(), StaleProposal> {
+        let task = self.require_task(id)?;
+        let waits = task.observed == Observed::Pending && task.is_wanted();
+        let Some(service) = self.state.service(task.service).filter(|_| waits).cloned() else {
+            return stale_error(format!("task {id} is not waiting for a node"));
+        };
+        if node.is_some_and(|node| self.state.node(node).is_none_or(|node| !node.accepts_tasks())) {
+            return stale_error(format!("the node for task {id} does not accept tasks"));
+        }
+        let (at, scheduling) = (self.proposed_at, service.spec.scheduling.unwrap_or_default());
+        for victim in victims {
+            let victim = self.require_task(*victim)?;
+            let is_lower =
+                self.state.service(victim.service).is_some_and(|it| it.spec.priority() < scheduling.priority);
+            if !(scheduling.preempts
+                && is_lower
+                && victim.is_live()
+                && victim.is_wanted()
+                && victim.node == node)
+            {
+                return stale_error(format!("task {} can no longer be preempted", victim.id));
+            }
+            self.move_task(
+                victim.id,
+                Actor::Managers,
+                reason::preemption_reason(&service, &victim),
+                |victim| {
+                    (victim.desired, victim.status.preempted_at) = (Desired::Shutdown, Some(at));
+                },
+            )?;
+        }
+        self.change_task(id, |task| task.status.nominated_node = node)
     }
 
     pub(super) fn update_in_place(&mut self, id: TaskId, spec_version: u64) -> Result<(), StaleProposal> {

@@ -7,6 +7,7 @@ use crate::clock;
 use crate::failpoint;
 use crate::gateway;
 use crate::host::HostServices;
+use crate::identity::lock::{DiskLock, fingerprint, generate_unlock_key};
 use crate::identity::token::JoinToken;
 use crate::identity::{Identity, ManagerAddr, ca, token};
 use crate::manager::{self, Manager};
@@ -20,7 +21,7 @@ use rswarm_containers::wall_clock;
 use rswarm_control::ids::RaftId;
 use rswarm_control::model::{Availability, JoinTokens, Role, SecretString, Settings};
 use rswarm_control::state::{Change, State};
-use rswarm_control::{address_pools, admission};
+use rswarm_control::{address_pools, admission, autolock};
 use rswarm_netoverlay::peer::Underlay;
 use rswarm_proto::headers::{REQUEST_ID, request_id};
 use rswarm_proto::secret::random_bytes;
@@ -296,7 +297,12 @@ impl Local {
             )
             .await,
         };
-        let (changes, _) = admission::init(&State::default(), &plan, clock::now())?;
+        let (mut changes, _) = admission::init(&State::default(), &plan, clock::now())?;
+        let unlock_key = request.autolock.then(generate_unlock_key);
+        if let (Some(key), Some(Change::Init(cluster))) = (&unlock_key, changes.first_mut()) {
+            ensure!(cluster.level >= autolock::LEVEL, "autolock needs feature level {}", autolock::LEVEL);
+            (cluster.unlock_key, cluster.unlock_key_id) = (Some(key.clone()), fingerprint(key));
+        }
 
         let (key_pem, csr) = ca::request()?;
         let lifetime = Settings::default().cert_expiry;
@@ -322,6 +328,7 @@ impl Local {
             }],
             epoch: ClusterEpoch::FIRST.0,
             superseded: None,
+            lock: unlock_key.clone().map(DiskLock::new),
         };
 
         // Without an identity, any files here are left from an `init` that was not completed.
@@ -340,6 +347,7 @@ impl Local {
             cluster,
             epoch,
             uses_wan_timeouts: patient,
+            disk_key: identity.disk_key(),
         };
         let started = Manager::start(location, connections.1.clone(), Some(me)).await;
         let manager = started.inspect_err(|_| clean_up_membership(&state_dir))?;
@@ -371,6 +379,7 @@ impl Local {
             addr: advertise.to_string(),
             epoch: ClusterEpoch::FIRST.0,
             warnings,
+            unlock_key: unlock_key.map(|key| key.0).unwrap_or_default(),
         };
         self.daemon.set_membership(Membership::Active(member.clone()));
         session(&member)
@@ -447,6 +456,7 @@ impl Local {
             managers: issued.managers.iter().map(Into::into).collect(),
             epoch: issued.epoch.max(ClusterEpoch::FIRST.0),
             superseded: None,
+            lock: DiskLock::from_leader(&issued.unlock_key),
         };
         let begun = match identity.save(&state_dir) {
             Ok(()) => {
@@ -488,6 +498,11 @@ impl Local {
         let state_dir = self.daemon.host_services.config.state_dir.clone();
         match self.daemon.membership() {
             Membership::Inactive => bail!("this node is not part of a cluster"),
+            Membership::Locked => {
+                ensure!(force, "this manager is locked; run `rswarm unlock`, or use --force to leave anyway");
+                let host = &self.daemon.host_services;
+                agent::shutdown::stop_containers(&host.executor, &host.config.run_dir).await?;
+            }
             Membership::Failed(why) => ensure!(
                 force,
                 "this node cannot participate in its cluster ({why}), so it cannot notify the managers; use --force to leave anyway"
@@ -525,6 +540,9 @@ impl Local {
         let config = &self.daemon.host_services.config;
         gateway::stop_gateways(&config.run_dir, &config.cgroup_parent).await;
         agent::remove_payloads(&config.run_dir);
+        if let Err(error) = member::autolock::protect_logins(&self.daemon.host_services, None).await {
+            warnings.push(format!("{error:#}"));
+        }
         remove_membership_files(&state_dir)?;
         self.daemon.set_membership(Membership::Inactive);
         Ok(warnings)

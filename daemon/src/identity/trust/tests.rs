@@ -42,6 +42,7 @@ fn node_at(
         managers: Vec::new(),
         epoch: 1,
         superseded: None,
+        lock: None,
     }
 }
 

@@ -4,7 +4,7 @@ use super::limits::{parse_byte_size, parse_cpu_count, parse_gpus, parse_pids_lim
 use super::{Applied, Cursor, Draft, Key, parse_object, sanitize_for_display};
 use crate::short;
 use rswarm_control::model::{Constraint, ConstraintKey, Mode, Placement, PlacementPreference};
-use rswarm_control::model::{RestartCondition, RestartPolicy, UpdateConfig};
+use rswarm_control::model::{RestartCondition, RestartPolicy, Scheduling, UpdateConfig};
 use std::time::Duration;
 
 /// The service-level keys: `deploy` and its legacy equivalents.
@@ -33,6 +33,24 @@ pub(super) const DEPLOY_KEYS: &[Key<Draft>] = &[
     ),
     ("update_config", Applied(|from, into| parse_object(from, &[UPDATE_KEYS], &mut into.update)), ""),
 ];
+
+/// Reads a service's `x-priority`, `x-preempt` and `x-max-disrupted`.
+pub(super) fn parse_scheduling(service: &Cursor<'_>) -> Option<Scheduling> {
+    let mut scheduling: Option<Scheduling> = None;
+    if let Some(priority) = service.get("x-priority").and_then(|from| from.number()) {
+        scheduling.get_or_insert_default().priority = priority;
+    }
+    if let Some(from) = service.get("x-preempt") {
+        scheduling.get_or_insert_default().preempts = from.boolean();
+    }
+    if let Some(from) = service.get("x-max-disrupted") {
+        match from.number() {
+            Some(0) => from.reject("must be at least 1, or the service's nodes could never be drained"),
+            max => scheduling.get_or_insert_default().max_disrupted = max.unwrap_or_default(),
+        }
+    }
+    scheduling
+}
 
 /// The kind of a service.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

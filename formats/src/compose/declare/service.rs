@@ -104,11 +104,14 @@ const FIELDS: &[(&str, &str)] = &[
     ("http", "x-http"),
     ("init", "init"),
     ("limits", "cpus cpu_quota mem_limit deploy.resources.limits.cpus deploy.resources.limits.memory"),
+    ("max-disrupted", "x-max-disrupted"),
     ("max-per-node", "deploy.placement.max_replicas_per_node"),
     ("mounts", "volumes tmpfs use_api_socket"),
     ("on-node-loss", "x-on-node-loss"),
     ("on-unhealthy", "x-on-unhealthy"),
     ("ports", "ports"),
+    ("preempt", "x-preempt"),
+    ("priority", "x-priority"),
     ("preferences", "deploy.placement.preferences"),
     (
         "profile",
@@ -239,7 +242,9 @@ impl Draft {
             rollback: self.rollback,
             endpoint: self.endpoint,
             depends_on: waits.map(|(key, condition)| (from.scope.service_name(&key), condition)).collect(),
+            scheduling: deploy::parse_scheduling(from),
             spelling: None,
+            defaults: Default::default(),
             optional_dependencies: self
                 .optional_dependencies
                 .iter()

@@ -48,6 +48,8 @@ impl AbsentKeys<'_> {
             endpoint: EndpointSpec::default(),
             depends_on: Dependencies::new(),
             optional_dependencies: Default::default(),
+            scheduling: None,
+            defaults: Default::default(),
             spelling: None,
         }
     }

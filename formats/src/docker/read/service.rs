@@ -7,6 +7,7 @@ use rswarm_control::admission::Joined;
 use rswarm_control::model::{Condition, Dependencies};
 use rswarm_control::model::{EndpointSpec, PortMode, PortSpec, Protocol, ServiceSpec};
 use rswarm_control::model::{Mode, UpdateConfig};
+use rswarm_control::model::{PRIORITY_DEFAULT, Scheduling};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -35,6 +36,8 @@ pub(super) fn parse_spec(from: &mut Fields, before: &ServiceSpec) -> ServiceDraf
         rollback: update(from, "RollbackConfig", &before.rollback),
         endpoint: from.object("EndpointSpec", |from| parse_endpoint(from, &before.endpoint)),
         spelling: before.spelling.clone(),
+        defaults: Default::default(),
+        scheduling: from.read_or_keep("Scheduling", &before.scheduling, parse_scheduling),
         depends_on: from.read_or_keep("DependsOn", &before.depends_on, parse_dependencies),
         optional_dependencies: from.read_or_keep(
             "OptionalDependencies",
@@ -43,6 +46,14 @@ pub(super) fn parse_spec(from: &mut Fields, before: &ServiceSpec) -> ServiceDraf
         ),
     };
     ServiceDraft { spec, networks, fields: BTreeSet::new() }
+}
+
+fn parse_scheduling(from: &mut Fields, key: &str) -> Option<Scheduling> {
+    Some(from.object(key, |from| Scheduling {
+        priority: from.number("Priority").unwrap_or(PRIORITY_DEFAULT),
+        preempts: !from.has("Preempt") || from.boolean("Preempt"),
+        max_disrupted: from.number("MaxDisrupted").unwrap_or_default(),
+    }))
 }
 
 fn parse_dependencies(from: &mut Fields, key: &str) -> Dependencies {

@@ -16,6 +16,7 @@
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 mod recover;
+mod rekey;
 mod segment;
 #[cfg(feature = "sim")]
 mod simulated;
@@ -49,6 +50,7 @@ use crate::types::{Entry, LogId, Payload, Types, Vote};
 use crate::{ClusterEpoch, OpenError};
 
 pub(crate) use self::recover::Recovered;
+pub(super) use self::rekey::stage_rekeyed;
 pub(crate) use self::segment::segment_numbers;
 
 /// Maximum number of bytes gathered for one write.

@@ -1,0 +1,34 @@
+//! Explains priorities and preemptions.
+
+use super::Explainer;
+use crate::ids::ServiceId;
+use crate::model::{Desired, Observed, Slot, Step};
+
+impl Explainer<'_> {
+    /// The priority of a service and its last preemption, optionally for one slot only.
+    pub(super) fn priority_facts(
+        &self,
+        service: ServiceId,
+        slot: Option<Slot>,
+    ) -> Vec<(&'static str, String)> {
+        let Some(spec) = self.state.service(service).map(|service| &service.spec) else { return Vec::new() };
+        let tasks = || self.state.tasks_of(service).filter(|task| slot.is_none_or(|slot| slot == task.slot));
+        let (priority, mut facts) = (spec.priority(), Vec::new());
+        let waits = tasks().any(|task| task.observed == Observed::Pending);
+        if waits && self.state.services().any(|other| other.spec.priority() > priority) {
+            facts.push((
+                "Priority",
+                format!("{priority}; it cannot preempt tasks with the same or a higher priority"),
+            ));
+        } else if spec.scheduling.is_some() {
+            facts.push(("Priority", priority.to_string()));
+        }
+        let victims = tasks().filter(|task| task.status.preempted_at.is_some());
+        if let Some(victim) = victims.max_by_key(|task| task.status.preempted_at)
+            && let Some(step) = victim.history.iter().find(|step| step.to == Step::Desired(Desired::Shutdown))
+        {
+            facts.push(("Preemption", format!("{} ({}) was {}", victim.name(), victim.id, step.why)));
+        }
+        facts
+    }
+}

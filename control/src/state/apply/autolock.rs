@@ -1,0 +1,16 @@
+//! Records which managers have locked their disks.
+
+use super::Transaction;
+use crate::ids::NodeId;
+use std::sync::Arc;
+
+impl Transaction {
+    /// Leaves the cluster's version alone, so that a report does not conflict with a change of the settings.
+    pub(super) fn record_lock(&mut self, node: NodeId, key_id: &str) {
+        let Some(cluster) = self.state.cluster.as_mut() else { return };
+        let locks = &mut Arc::make_mut(cluster).manager_locks;
+        locks.insert(node.to_string(), key_id.to_owned());
+        let exists = |node: &str| node.parse::<NodeId>().is_ok_and(|id| self.state.nodes.contains_key(&id));
+        locks.retain(|node, key_id| !key_id.is_empty() && exists(node));
+    }
+}

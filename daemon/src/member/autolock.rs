@@ -1,0 +1,172 @@
+//! Keeps this node's files in line with the cluster's unlock key.
+//!
+//! **Invariant:** `identity.json` has the disk key for as long as any file needs it. It is written first when autolock
+//! is turned on and last when it is turned off, so every step can be repeated after a crash.
+
+use super::Member;
+use super::manager_role::log_location;
+use crate::agent::AssignedRole;
+use crate::background;
+use crate::failpoint;
+use crate::host::HostServices;
+use crate::identity::lock::{DiskLock, fingerprint};
+use crate::manager::{Manager, log_identity, raft_dir};
+use anyhow::{Context, Result};
+use rswarm_containers::image::login_file::LoginCipher;
+use rswarm_control::autolock::pending_managers;
+use rswarm_control::model::{NodeCondition, NodeStatus, SecretString};
+use rswarm_control::problems::Kind;
+use rswarm_proto::v1 as pb;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The delay after a failed write. An attempt may restart the manager.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+/// How long a manager waits for each of the managers that replace their keys before it.
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Encrypts this machine's registry logins with a lock, or decrypts them.
+pub async fn protect_logins(host: &HostServices, lock: Option<DiskLock>) -> Result<()> {
+    let Some(file) = host.registries.login_file.clone() else { return Ok(()) };
+    let encryption = host.registries.login_encryption.clone();
+    let cipher = lock.map(|lock| Box::new(lock) as Box<dyn LoginCipher>);
+    background::spawn_blocking(move || encryption.switch_cipher(&file, cipher))
+        .await?
+        .context("cannot rewrite the registry logins")
+}
+
+/// The fingerprint of the unlock key, if it protects the log too.
+pub(super) async fn effective_key_id(state_dir: &Path, lock: Option<&DiskLock>) -> String {
+    match lock {
+        Some(lock) if is_log_locked(state_dir).await => fingerprint(&lock.unlock_key),
+        _ => String::new(),
+    }
+}
+
+async fn is_log_locked(state_dir: &Path) -> bool {
+    let dir = raft_dir(state_dir);
+    background::spawn_blocking(move || rswarm_raft::is_key_wrapped(&dir)).await.unwrap_or(false)
+}
+
+impl Member {
+    /// Locks and unlocks this node's files whenever the key or the node's role changes.
+    pub(super) async fn follow_unlock_key(self: Arc<Self>) {
+        let mut roles = self.agent.assigned_role();
+        loop {
+            let role = roles.borrow_and_update().clone();
+            let applied = match role {
+                AssignedRole::Assigned(list) => self.apply_unlock_key(&list).await,
+                _ => Ok(true),
+            };
+            let problem = applied.as_ref().err().map(|error| {
+                let message = format!("cannot apply the unlock key: {error:#}");
+                NodeCondition::new(
+                    Kind::Autolock,
+                    message,
+                    "check the disk's free space; the node keeps retrying",
+                )
+            });
+            self.set_conditions("autolock", Vec::from_iter(problem));
+            tokio::select! {
+                () = self.stop.cancelled() => return,
+                changed = roles.changed(), if applied.is_ok() => if changed.is_err() { return },
+                () = sleep(POLL_INTERVAL), if matches!(applied, Ok(false)) => {}
+                () = sleep(RETRY_DELAY), if applied.is_err() => {}
+            }
+        }
+    }
+
+    /// Returns `false` if the node has to wait for its new role or for a leader.
+    async fn apply_unlock_key(&self, list: &pb::ManagerList) -> Result<bool> {
+        let announced = Some(SecretString(list.unlock_key.clone())).filter(|key| !key.0.is_empty());
+        let is_current = self.identity().lock.map(|lock| lock.unlock_key) == announced
+            && self.conditions.unlock_key_id() == announced.as_ref().map(fingerprint).unwrap_or_default();
+        if is_current || list.role() == pb::Role::Unspecified {
+            return Ok(true);
+        }
+        let mut key = None;
+        if list.role() == pb::Role::Manager {
+            let Some(manager) = self.manager() else { return Ok(false) };
+            let confirmed = self.stop.run_until_cancelled(async {
+                if announced.is_some() && !is_log_locked(&self.state_dir).await {
+                    self.wait_for_predecessors(&manager).await;
+                }
+                // A deposed leader, or a log that is being replayed, has an earlier key.
+                manager.cluster().read_linearizable().await
+            });
+            let Some(Ok(state)) = confirmed.await else { return Ok(false) };
+            let Some(cluster) = state.cluster() else { return Ok(false) };
+            key.clone_from(&cluster.unlock_key);
+        }
+        let _changing = self.role_change_lock.lock().await;
+        if self.identity().raft_id.is_some() != (list.role() == pb::Role::Manager) {
+            return Ok(false);
+        }
+        match key {
+            Some(key) => self.lock_files(key).await?,
+            None => self.unlock_files().await?,
+        }
+        self.report_lock(effective_key_id(&self.state_dir, self.identity().lock.as_ref()).await);
+        Ok(true)
+    }
+
+    /// Managers close their logs one after another, so that the others keep a quorum.
+    async fn wait_for_predecessors(&self, manager: &Manager) {
+        let count = || {
+            let state = manager.cluster().state();
+            pending_managers(&state)
+                .filter(|(node, _)| node.id < self.node && node.status == NodeStatus::Ready)
+                .count()
+        };
+        // The response with the new key must reach the client first.
+        sleep(POLL_INTERVAL).await;
+        let _ = timeout(PREDECESSOR_TIMEOUT * count() as u32, async {
+            while count() > 0 {
+                sleep(POLL_INTERVAL).await;
+            }
+        })
+        .await;
+    }
+
+    async fn lock_files(&self, key: SecretString) -> Result<()> {
+        let identity = self.change_identity(|identity| match &mut identity.lock {
+            Some(lock) => lock.unlock_key = key,
+            None => identity.lock = Some(DiskLock::new(key)),
+        })?;
+        failpoint::abort_if_armed("autolock.saved");
+        protect_logins(&self.host_services, identity.lock.clone()).await?;
+        if is_log_locked(&self.state_dir).await {
+            return Ok(());
+        }
+        let (manager, member_id) =
+            self.manager().zip(identity.raft_id).context("this manager has stopped")?;
+        tracing::info!("encrypting the Raft log with a new key");
+        manager.stop().await;
+        let config = log_location(&self.state_dir, self.cluster, &identity, member_id, false).config();
+        let rekeyed = background::spawn_blocking(move || rswarm_raft::wrap_new_key(&config)).await;
+        failpoint::abort_if_armed("autolock.rekeyed");
+        while !self.stop.is_cancelled()
+            && let Err(error) = self.start_manager(&identity, member_id).await
+        {
+            tracing::error!(error = format!("{error:#}"), "cannot restart the manager, retrying");
+            sleep(POLL_INTERVAL * 4).await;
+        }
+        Ok(rekeyed??)
+    }
+
+    async fn unlock_files(&self) -> Result<()> {
+        let (identity, state_dir) = (self.identity(), self.state_dir.clone());
+        let Some(disk_key) = identity.disk_key() else { return Ok(()) };
+        let unwrapped = background::spawn_blocking(move || match identity.raft_id {
+            Some(_) => Ok(rswarm_raft::unwrap_key(&raft_dir(&state_dir), &disk_key)?),
+            None => log_identity::discard_log(&state_dir),
+        });
+        unwrapped.await??;
+        failpoint::abort_if_armed("autolock.unwrapped");
+        protect_logins(&self.host_services, None).await?;
+        self.change_identity(|identity| identity.lock = None).map(drop)
+    }
+}
