@@ -31,7 +31,7 @@ pub(crate) fn missing_role_warning(state: &State, service: ServiceId) -> Option<
         match ApiSocket::role_from_labels(&spec.labels, &container.labels).and_then(ApiSocket::from_name) {
             None if container.has_read_only_socket() => format!("{label}, and {writable}"),
             None => label,
-            Some(ApiSocket::Admin) => writable.to_owned(),
+            Some(ApiSocket::Operator | ApiSocket::Editor | ApiSocket::Admin) => writable.to_owned(),
             Some(ApiSocket::Viewer | ApiSocket::Node) => return None,
         };
     let image = &container.image;

@@ -174,10 +174,12 @@ pub struct CommonOptions {
     read_only: Option<bool>,
     /// API role for containers that mount the Docker socket; node acts like the node's local Docker daemon [default:
     /// viewer]
-    #[arg(long, value_name = "ROLE", value_parser = ["viewer", "admin", "node"])]
+    #[arg(long, value_name = "ROLE", value_parser = ["viewer", "operator", "editor", "admin", "node"])]
     api: Option<String>,
     #[command(flatten)]
     shape: super::profile::ContainerOptions,
+    #[command(flatten)]
+    scheduling: super::scheduling::SchedulingOptions,
     #[command(flatten)]
     replacement: super::update_flags::ReplacementOptions,
     #[command(flatten)]
@@ -195,6 +197,7 @@ pub fn parse_shell_words(text: &str) -> Result<ShellWords, String> {
 
 impl CommonOptions {
     pub fn apply(self, spec: &mut ServiceSpec) -> Result<(), Failure> {
+        self.scheduling.apply(spec);
         self.replacement.apply(spec);
         self.endpoint_options.apply(&mut spec.endpoint);
         spec.labels.extend(self.api.map(|role| (API_LABEL.to_owned(), role)));

@@ -7,6 +7,7 @@ use crate::output::{ListFormat, ListOptions, Struct, Value, units};
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use rswarm_control::Timestamp;
+use rswarm_control::admission::is_verified_author;
 use rswarm_control::model::{ContainerSpec, Service, ServiceSpec};
 use rswarm_formats::named::Named as _;
 use rswarm_proto::v1::planned_request::What;
@@ -78,13 +79,27 @@ impl History {
     }
 }
 
+/// An author for a history's default table. If the history has verified authors, the others are marked.
+pub fn format_author<'a>(
+    author: &str,
+    mut all: impl Iterator<Item = &'a String>,
+    options: &ListOptions,
+) -> String {
+    let is_claimed = !author.is_empty() && !is_verified_author(author);
+    match is_claimed && options.format.is_none() && all.any(|it| is_verified_author(it)) {
+        true => format!("{author} (unverified)"),
+        false => author.to_owned(),
+    }
+}
+
 fn render(service: &Service, now_ms: u64, options: &ListOptions) -> Result<String> {
     let row = |number: u64, since: Timestamp, author: &str, spec: &ServiceSpec, state: &str| {
         let main = spec.task.containers.first();
+        let authors = service.previous.iter().map(|it| &it.author).chain([&service.author]);
         Struct::new("revision")
             .with("Revision", number)
             .with("Since", units::format_time_ago(since.0, now_ms))
-            .with("Author", author)
+            .with("Author", format_author(author, authors, options))
             .with("Image", main.map(ContainerSpec::pinned_image).unwrap_or_default())
             .with(
                 "Replicas",

@@ -5,6 +5,7 @@ use crate::output::{ListFormat, ListOptions, Struct, Value, units};
 use crate::service::dry_run::DryRun;
 use crate::service::ls::without_digest;
 use crate::service::results::finish;
+use crate::service::revisions::format_author;
 use crate::service::wait;
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
@@ -73,7 +74,7 @@ fn render(set: &pb::SetSummary, now_ms: u64, options: &ListOptions) -> Result<St
         };
         Struct::new("release")
             .with("At", Value::time_ms(release.at_ms))
-            .with("Author", &release.author)
+            .with("Author", format_author(&release.author, set.releases.iter().map(|it| &it.author), options))
             .with("Changes", format_changes(&set.owner, release))
             .with(
                 "Outcome",

@@ -3,9 +3,17 @@
 use super::Rejection;
 use super::validate::invalid;
 use crate::level;
-use crate::model::{API_LABEL, ApiSocket, ContainerSpec, Mount, ServiceSpec};
+use crate::model::{
+    ALL_NAMESPACES, API_LABEL, API_NAMESPACES_LABEL, ApiSocket, ContainerSpec, DEFAULT_NAMESPACE, Mount,
+    ServiceSpec, is_namespace_name, namespace_of,
+};
+use crate::spelling::sanitize_for_display;
 use crate::state::State;
+use std::collections::BTreeSet;
 use std::sync::Arc;
+
+/// Maximum number of namespaces that a socket lists.
+const NAMESPACES_MAX: usize = 64;
 
 /// Chooses the API socket for each of a service's containers. `before` is the service's previous spec.
 ///
@@ -22,19 +30,50 @@ pub(super) fn assign_api_sockets(
     // During an upgrade, only a service that already has unrestricted access can keep it. Other services need a
     // restricted socket, which requires the new feature level, so their requests are rejected until the upgrade ends.
     let is_restricted = is_upgraded || !before.is_some_and(has_unrestricted_socket);
-    let sockets = spec
-        .task
-        .containers
-        .iter()
-        .map(|container| select_socket(spec, container, default, is_upgraded, is_restricted));
-    let sockets: Vec<(ApiSocket, bool)> = sockets.collect::<Result<_, _>>()?;
-    let current = spec.task.containers.iter().map(|it| (it.options.api, it.options.replaces_any_socket));
-    if current.ne(sockets.iter().copied()) {
-        for (container, socket) in Arc::make_mut(&mut spec.task).containers.iter_mut().zip(sockets) {
-            (container.options.api, container.options.replaces_any_socket) = socket;
+    for (index, container) in spec.task.clone().containers.iter().enumerate() {
+        let mut options = container.options.clone();
+        (options.api, options.replaces_any_socket) =
+            select_socket(spec, container, default, is_upgraded, is_restricted)?;
+        options.api_namespaces = match options.api {
+            ApiSocket::Node => Vec::new(),
+            _ => select_namespaces(spec, container, before)?,
+        };
+        // Clients cannot set this either. It is decided again when the mounts change.
+        let former = before.and_then(|before| before.task.containers.get(index));
+        options.restricts_volumes =
+            former.is_some_and(|it| it.options.restricts_volumes && it.mounts == container.mounts);
+        if options != container.options {
+            Arc::make_mut(&mut spec.task).containers[index].options = options;
         }
     }
     Ok(())
+}
+
+/// The namespaces that a dedicated socket covers. A new socket in `default` covers all of them, unless
+/// [`admit_as`](super::admit_as) confines it.
+fn select_namespaces(
+    spec: &ServiceSpec,
+    container: &ContainerSpec,
+    before: Option<&ServiceSpec>,
+) -> Result<Vec<String>, Rejection> {
+    let Some(label) = spec.labels.get(API_NAMESPACES_LABEL).or(container.labels.get(API_NAMESPACES_LABEL))
+    else {
+        let own = namespace_of(&spec.name);
+        let mut former = before.into_iter().flat_map(|before| &before.task.containers);
+        let is_confined = own != DEFAULT_NAMESPACE || former.any(|it| !it.options.api_namespaces.is_empty());
+        return Ok(is_confined.then(|| own.to_owned()).into_iter().collect());
+    };
+    let names: BTreeSet<&str> = label.split(',').map(str::trim).collect();
+    if names.len() > NAMESPACES_MAX
+        || !names.iter().all(|name| *name == ALL_NAMESPACES || is_namespace_name(name))
+    {
+        return invalid(format!(
+            "label {API_NAMESPACES_LABEL}: invalid value `{}`; expected `*`, or up to {NAMESPACES_MAX} namespaces \
+             separated by commas",
+            sanitize_for_display(label)
+        ));
+    }
+    Ok(names.into_iter().map(str::to_owned).collect())
 }
 
 /// Whether a service uses its node's Docker socket without having requested it by label.
@@ -68,12 +107,15 @@ fn select_socket(
     let mounts = &container.mounts;
     let label = ApiSocket::role_from_labels(&spec.labels, &container.labels);
     let role = label.and_then(ApiSocket::from_name);
-    if let (Some(ApiSocket::Viewer), Some(Mount::Bind { source, .. })) =
-        (role, mounts.iter().find(|mount| mount.exposes_daemon()))
+    if let (
+        Some(role @ (ApiSocket::Viewer | ApiSocket::Operator | ApiSocket::Editor)),
+        Some(Mount::Bind { source, .. }),
+    ) = (role, mounts.iter().find(|mount| mount.exposes_daemon()))
     {
         return invalid(format!(
-            "the role viewer cannot be enforced: the mount of {source} contains the daemon's socket, which gives full \
-             access to the cluster\nhelp: remove that mount, and mount /var/run/docker.sock instead"
+            "the role {} cannot be enforced: the mount of {source} contains the daemon's socket, which gives full \
+             access to the cluster\nhelp: remove that mount, and mount /var/run/docker.sock instead",
+            role.name()
         ));
     }
     let has_docker = mounts.iter().any(Mount::is_docker_socket);
@@ -81,7 +123,9 @@ fn select_socket(
     let is_read_only = mounts.iter().any(is_read_only_rswarm_socket);
     let replaces_any = match role {
         // The daemon's directory is configurable, so any `docker.sock` could be the daemon's socket.
-        Some(ApiSocket::Viewer) => mounts.iter().any(|it| it.is_any_socket() && !it.is_docker_socket()),
+        Some(ApiSocket::Viewer | ApiSocket::Operator | ApiSocket::Editor) => {
+            mounts.iter().any(|it| it.is_any_socket() && !it.is_docker_socket())
+        }
         Some(ApiSocket::Admin) => has_rswarm && (is_read_only || is_upgraded),
         Some(ApiSocket::Node) | None => is_read_only && is_restricted,
     };
@@ -101,7 +145,9 @@ fn select_socket(
             );
         }
         ApiSocket::Node if replaces_any => ApiSocket::Viewer,
-        ApiSocket::Admin if container.has_read_only_socket() => ApiSocket::Viewer,
+        ApiSocket::Operator | ApiSocket::Editor | ApiSocket::Admin if container.has_read_only_socket() => {
+            ApiSocket::Viewer
+        }
         role => role,
     };
     Ok((socket, replaces_any))
@@ -204,7 +250,7 @@ mod tests {
         let message = testbed.message(&Request::CreateService { spec, networks: Vec::new() });
         assert_eq!(
             message,
-            "Invalid: label rswarm.api: unknown role `root`; valid roles: viewer, admin, node"
+            "Invalid: label rswarm.api: unknown role `root`; valid roles: viewer, operator, editor, admin, node"
         );
     }
 

@@ -6,6 +6,8 @@
 mod addresses;
 mod api_socket;
 mod attachment;
+mod author;
+mod authorization;
 mod backup;
 mod cluster;
 mod content;
@@ -17,11 +19,15 @@ mod dependencies;
 mod files;
 mod http;
 mod names;
+mod namespace;
 mod network;
+mod network_sharing;
 mod node;
 mod offline;
+mod payload_owners;
 mod pending;
 mod profile;
+mod references;
 mod restore;
 mod service;
 mod set;
@@ -41,12 +47,16 @@ pub(crate) use crate::rejection::no_cluster_error;
 pub use crate::state::RequestResult;
 pub use crate::support::has_level;
 pub use attachment::NetworkRef;
+pub use author::is_verified_author;
+pub use authorization::{admit_as, authorize};
 pub use backup::BackupAction;
 pub use cluster::{ClusterInit, bootstrap_ids, init};
 pub use cron::{CronAction, apply_cron_defaults};
 pub(crate) use cron::{check_run, queue_run};
 pub use data_guard::DataPolicy;
 pub use defaults::{apply_job_defaults, downgrade_to_on_failure, generate_name};
+pub use network_sharing::ShareAction;
+pub(crate) use network_sharing::{create_default_network, remove_namespace_networks};
 pub use node::{JoinRequest, NodeUpdate, SessionRequest};
 pub use offline::EmptyCluster;
 pub(crate) use pending::activate_pending_spec;
@@ -99,6 +109,8 @@ pub enum Request {
     ChangeVolume { name: String, action: VolumeAction },
     /// Manage the backups of a volume, or of the cluster if the name is empty.
     ChangeBackup { volume: String, action: BackupAction, now: WallTime },
+    /// Manage a namespace.
+    ChangeNamespace { name: String, action: crate::namespaces::NamespaceAction },
     /// Manage a cron job.
     ChangeCronJob { name: String, action: CronAction, now: WallTime },
     /// Move the tasks of these services, or of all, to the nodes on which they would be placed now.
@@ -121,6 +133,10 @@ pub enum Request {
     ReplaceDefaultNetwork { network: String, subnet: Option<Subnet> },
     /// Remove a network that nothing uses.
     RemoveNetwork { network: String },
+    /// Offer a network to another namespace, accept the offer, or end the sharing.
+    ShareNetwork { network: String, namespace: String, action: ShareAction },
+    /// Manage users, grants and API tokens.
+    ChangeAccounts(crate::accounts::AccountAction),
     /// Add a payload that a secret, config or credential can reference.
     AddPayload(RedactedBytes),
     /// Create a secret, config or credential.
@@ -142,6 +158,8 @@ pub enum Request {
     RemoveNode { node: String, force: bool },
     /// Replace the join token for a role. The secret is random.
     RotateToken { role: Role, secret: SecretString },
+    /// Turn autolock on or off, or replace the unlock key.
+    ChangeAutolock(crate::autolock::AutolockAction),
     /// Replace the root certificate.
     RotateRoot(NextRoot),
     /// Finish a root rotation without waiting for nodes that have not moved to the next root.
@@ -166,6 +184,7 @@ pub fn admit(state: &State, request: &Request, now: Timestamp) -> AdmissionResul
     let (mut changes, response) = dispatch_request(state, request, request.data_policy(), now)?;
     let for_data = data_guard::check(state, &changes, request.data_policy(), now)?;
     changes.extend(for_data);
+    changes.extend(crate::namespaces::check(state, &changes)?);
     Ok((changes, response))
 }
 
@@ -191,6 +210,7 @@ fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: T
         Request::WithData { request, .. } => dispatch_request(state, request, policy, now),
         Request::ChangeVolume { name, action } => volume::apply_action(state, name, action, now),
         Request::ChangeBackup { volume, action, now } => backup::change(state, volume, action, *now),
+        Request::ChangeNamespace { name, action } => namespace::change(state, name, action, now),
         Request::ChangeCronJob { name, action, now } => cron::change(state, name, action, *now),
         Request::CreateService { spec, networks } => service::create(state, spec, networks, now),
         Request::UpdateService { service, version, spec, networks } => {
@@ -205,7 +225,7 @@ fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: T
         Request::Rebalance { services } => rebalance::admit(state, services, now),
         Request::By { author, request } => {
             let (mut changes, response) = dispatch_request(state, request, policy, now)?;
-            changes.iter_mut().for_each(|change| set_author(change, author));
+            author::set(&mut changes, &author::claimed(author));
             Ok((changes, response))
         }
         Request::RemoveService { service } => service::remove(state, service),
@@ -219,6 +239,10 @@ fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: T
             network::replace_default(state, network, *subnet, now)
         }
         Request::RemoveNetwork { network } => network::remove(state, network),
+        Request::ShareNetwork { network, namespace, action } => {
+            network_sharing::change(state, network, namespace, *action)
+        }
+        Request::ChangeAccounts(action) => crate::accounts::admit(state, action),
         Request::AddPayload(bytes) => content::add_payload(state, bytes, now),
         Request::CreateContent(spec) => content::create(state, spec, now),
         Request::UpdateContent { kind, content, version, labels, payload } => {
@@ -228,6 +252,7 @@ fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: T
         Request::UpdateNode(update) => node::update(state, update),
         Request::RemoveNode { node, force } => node::remove(state, node, *force),
         Request::RotateToken { role, secret } => cluster::rotate_token(state, *role, secret),
+        Request::ChangeAutolock(action) => Ok((crate::autolock::admit(state, action)?, RequestResult::Done)),
         Request::RotateRoot(next) => root_ca::rotate(state, next, now),
         Request::RenewCertificates { hosts } => {
             let changes = hosts.iter().map(|host| crate::certificates::request_renewal(state, host, now));
@@ -266,23 +291,6 @@ pub fn admit_once(
         changes.insert(0, Change::Once { request: id, answer: response });
     }
     Ok((changes, response))
-}
-
-/// Maximum length of a stored author name, in characters.
-const AUTHOR_CHARS_MAX: usize = 64;
-
-fn set_author(change: &mut Change, claimed_author: &str) {
-    let clean = claimed_author.chars().filter(|c| !c.is_control()).take(AUTHOR_CHARS_MAX).collect();
-    match change {
-        Change::CreateService(service) => service.author = clean,
-        Change::UpdateService { author, .. } => *author = clean,
-        Change::SetRebalance { rebalance: Some(rebalance), .. } => rebalance.author = clean,
-        Change::SetPending { pending: Some(pending), .. } if pending.author.is_empty() => {
-            pending.author = clean
-        }
-        Change::AddRelease(release) => release.author = clean,
-        _ => {}
-    }
 }
 
 fn out_of_sequence(kind: &str, name: &str) -> Rejection {

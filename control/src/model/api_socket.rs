@@ -1,10 +1,15 @@
 //! The Docker API socket inside a container. A container that mounts its node's Docker socket gets a dedicated socket
 //! instead, which grants it a role in the cluster.
 
-use super::{ContainerSpec, Labels, Mount};
+use super::{
+    ALL_NAMESPACES, AccessRole, ContainerSpec, DEFAULT_NAMESPACE, Grant, Identity, IdentityKind, Labels,
+    Mount, RuntimeOptions, namespace_of,
+};
 
 /// The service or container label that selects an [`ApiSocket`] by name.
 pub const API_LABEL: &str = "rswarm.api";
+/// The label that lists the namespaces which the socket's role covers: `NAME,NAME` or `*`.
+pub const API_NAMESPACES_LABEL: &str = "rswarm.api.namespaces";
 
 /// The paths of the node's Docker socket.
 const DOCKER_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
@@ -19,6 +24,10 @@ declare! {
         Node [level 0],
         /// A dedicated socket with read-only access.
         Viewer,
+        /// A dedicated socket with the operator role.
+        Operator [level 7],
+        /// A dedicated socket with the editor role.
+        Editor [level 7],
         /// A dedicated socket with full access.
         Admin,
     }
@@ -26,14 +35,21 @@ declare! {
 
 impl ApiSocket {
     /// All kinds.
-    pub const ALL: [Self; 3] = [Self::Viewer, Self::Admin, Self::Node];
+    pub const ALL: [Self; 5] = [Self::Viewer, Self::Operator, Self::Editor, Self::Admin, Self::Node];
 
     /// The name in the label.
     pub fn name(self) -> &'static str {
+        self.role().map_or("node", AccessRole::word)
+    }
+
+    /// The role of a dedicated socket.
+    pub fn role(self) -> Option<AccessRole> {
         match self {
-            Self::Node => "node",
-            Self::Viewer => "viewer",
-            Self::Admin => "admin",
+            Self::Node => None,
+            Self::Viewer => Some(AccessRole::Viewer),
+            Self::Operator => Some(AccessRole::Operator),
+            Self::Editor => Some(AccessRole::Editor),
+            Self::Admin => Some(AccessRole::Admin),
         }
     }
 
@@ -45,6 +61,28 @@ impl ApiSocket {
     /// The role name in the labels of a service or one of its containers. The service's label takes precedence.
     pub fn role_from_labels<'a>(service: &'a Labels, container: &'a Labels) -> Option<&'a str> {
         service.get(API_LABEL).or_else(|| container.get(API_LABEL)).map(String::as_str)
+    }
+}
+
+impl RuntimeOptions {
+    /// The identity of the clients of the container's dedicated socket, if it has one.
+    pub fn socket_identity(&self, service_name: &str) -> Option<Identity> {
+        let role = self.api.role()?;
+        let namespaces = match (&self.api_namespaces[..], namespace_of(service_name)) {
+            ([], DEFAULT_NAMESPACE) => vec![ALL_NAMESPACES],
+            ([], own) => vec![own],
+            (listed, _) => listed.iter().map(String::as_str).collect(),
+        };
+        let home_namespace = match namespaces[..] {
+            [only] if only != ALL_NAMESPACES => only.to_owned(),
+            _ => String::new(),
+        };
+        Some(Identity {
+            grants: namespaces.into_iter().map(|namespace| Grant::new(role, namespace)).collect(),
+            home_namespace,
+            front_end: "docker".into(),
+            ..Identity::new(IdentityKind::Service, service_name)
+        })
     }
 }
 

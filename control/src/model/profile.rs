@@ -66,9 +66,14 @@ declare! {
         pub host_network: bool [level 6] [json elsewhere],
         /// The socket that the container gets when it mounts the Docker socket. `inspect` shows the label that
         /// requests it.
-        pub api: ApiSocket [level 6] [wire api_admin] [json elsewhere],
+        pub api: ApiSocket [level 6] [wire api_admin, api_role] [json elsewhere],
         /// Whether the `api` socket also replaces any other mounted file named `docker.sock`, such as rswarm's own.
         pub replaces_any_socket: bool [level 7] [json elsewhere],
+        /// The namespaces that the role of the `api` socket covers; empty for all. Set by admission.
+        pub api_namespaces: Vec<String> [level 7] [json elsewhere],
+        /// Whether the node rejects named volumes that have other driver options than their mounts, and the anonymous
+        /// volumes of other containers. Set by admission if the deployer has no host access.
+        pub restricts_volumes: bool [level 7] [json elsewhere],
     }
 }
 

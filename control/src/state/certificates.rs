@@ -12,7 +12,7 @@ impl State {
     }
 
     /// The private keys of certificates that a CA has yet to issue.
-    pub(super) fn pending_order_keys(&self) -> impl Iterator<Item = PayloadId> {
+    pub(crate) fn pending_order_keys(&self) -> impl Iterator<Item = PayloadId> {
         self.certificates().filter_map(|certificate| Some(certificate.order.as_ref()?.key))
     }
 

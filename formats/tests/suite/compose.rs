@@ -429,7 +429,7 @@ fn rejections_say_what_to_do() {
         ("command: \"a 'b\"", "a quote is not closed"),
         ("tty: maybe", "neither true nor false"),
         ("pid: 'service:db'", "cannot share a PID namespace"),
-        ("x-api: root", "expected viewer or admin or node"),
+        ("x-api: root", "expected viewer or operator or editor or admin or node"),
         ("x-http: ftp://a.test", "leave out the scheme"),
         ("x-api: admin\n    deploy: {labels: {rswarm.api: viewer}}", "conflicts with the role in the label"),
     ] {

@@ -16,7 +16,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 /// The keys that Docker's clients do not know, and therefore drop when they change a service.
-const OURS: [&str; 32] = [
+const OURS: [&str; 33] = [
+    "Scheduling",
     "OptionalDependencies",
     "KeepUnhealthy",
     "Privileged",
@@ -178,6 +179,7 @@ pub(crate) fn drop_keys(json: &mut Json) {
 /// The spec, with valid values replacing those that admission rejects or that JSON cannot represent.
 pub(crate) fn possible(mut spec: ServiceSpec) -> ServiceSpec {
     spec.spelling = None;
+    spec.defaults = Default::default();
     let task = Arc::make_mut(&mut spec.task);
     task.containers.truncate(1);
     if task.containers.is_empty() {
@@ -312,10 +314,12 @@ fn without_hidden_fields(mut spec: ServiceSpec) -> ServiceSpec {
     task.placement.affinities.sort_by_key(|affinity| affinity.rule);
     let container = &mut task.containers[0];
     (container.image, container.image_digest) = (container.pinned_image(), None);
+    container.uses_private_images = false;
     container.name = "main".into();
     let profile = &mut container.options;
     (profile.standalone, profile.awaits_listener) = (false, false);
     (profile.api, profile.replaces_any_socket) = (ApiSocket::default(), false);
+    (profile.api_namespaces, profile.restricts_volumes) = Default::default();
     for (_, file) in profile.content_files_mut() {
         (file.payload, file.template) = (PayloadId::default(), false);
     }

@@ -38,21 +38,24 @@ impl OnWire<Option<String>> for Seccomp {
     }
 }
 
-/// Encoded as a flag that is set if the container's dedicated API socket allows writes.
-impl OnWire<Option<bool>> for ApiSocket {
-    fn to_wire(&self) -> Option<bool> {
+/// Encoded as a flag that is set for an admin socket, and the name of a role that was added later. A daemon that does
+/// not know that name reads it as the viewer role.
+impl OnWire<(Option<bool>, String)> for ApiSocket {
+    fn to_wire(&self) -> (Option<bool>, String) {
         match self {
-            Self::Node => None,
-            Self::Viewer => Some(false),
-            Self::Admin => Some(true),
+            Self::Node => (None, String::new()),
+            Self::Viewer => (Some(false), String::new()),
+            Self::Operator | Self::Editor => (Some(false), self.name().to_owned()),
+            Self::Admin => (Some(true), String::new()),
         }
     }
 
-    fn from_wire(is_admin: Option<bool>) -> Result<Self, Invalid> {
-        Ok(match is_admin {
-            None => Self::Node,
-            Some(false) => Self::Viewer,
-            Some(true) => Self::Admin,
+    fn from_wire((is_admin, role): (Option<bool>, String)) -> Result<Self, Invalid> {
+        Ok(match (is_admin, Self::from_name(&role)) {
+            (None, _) => Self::Node,
+            (Some(false), Some(role @ (Self::Operator | Self::Editor))) => role,
+            (Some(false), _) => Self::Viewer,
+            (Some(true), _) => Self::Admin,
         })
     }
 }

@@ -8,12 +8,12 @@ mod verify;
 mod volume_run;
 
 use super::control::{Control, rejected};
-use super::hidden;
 use crate::backups::Access;
-use crate::rpc::container_access::is_viewer;
 use crate::rpc::{Reply, Stream};
+use rswarm_control::access::Action;
 use rswarm_control::admission::has_level;
-use rswarm_control::{backups, level};
+use rswarm_control::model::namespace_of;
+use rswarm_control::{audit, backups, host_access, level};
 use rswarm_proto::v1 as pb;
 use tonic::{Request, Response, Status};
 
@@ -28,11 +28,7 @@ impl pb::backups_server::Backups for Control {
         request: Request<pb::ListBackupPoliciesRequest>,
     ) -> Reply<pb::ListBackupPoliciesResponse> {
         let view = self.read_state(&request).await?;
-        let mut policies: Vec<pb::BackupPolicy> =
-            view.state.backup_policies().map(|it| it.as_ref().into()).collect();
-        if is_viewer(&request) {
-            policies.iter_mut().for_each(hidden::mask_backup_policy);
-        }
+        let policies = view.state.backup_policies().map(|it| it.as_ref().into()).collect();
         let unprotected_volumes = backups::unprotected_volumes(&view.state);
         view.respond(pb::ListBackupPoliciesResponse { policies, unprotected_volumes })
     }
@@ -73,6 +69,20 @@ impl pb::backups_server::Backups for Control {
 }
 
 impl Control {
+    /// Checks that the caller may read and replace a volume's files.
+    fn authorize_volume(&self, volume: &str) -> Result<(), Status> {
+        let (state, caller) = (self.cluster()?.unrestricted().state(), self.caller());
+        caller.require(Action::WriteBackup, namespace_of(volume)).map_err(rejected)?;
+        host_access::check_volume_use(&state, caller, volume).map_err(rejected)
+    }
+
+    /// Records the use of a snapshot in the audit log.
+    fn audit_snapshot(&self, action: &str, volume: &str, snapshot: &pb::BackupSnapshot) {
+        let mut record = audit::record(&self.caller().identity, action, namespace_of(volume), volume);
+        record.detail = format!("snapshot {}", backups::short_id(&snapshot.id));
+        crate::audit_queue::push(record);
+    }
+
     /// This manager's access to repositories.
     fn backup_access(&self) -> Result<Access, Status> {
         let member = self.member()?;

@@ -41,10 +41,12 @@ pub(super) async fn change(
     let mut warnings = Vec::new();
     if let BackupAction::Set(spec) = &action {
         if !is_repeated(&before, request_id) {
-            // An invalid policy must not create a repository.
-            admission::admit(&before, &operation(manager.wall_time().await?), before.cluster_time())
+            // An invalid or denied policy must not create a repository.
+            let (state, request) =
+                (control.cluster()?.unrestricted().state(), operation(manager.wall_time().await?));
+            admission::admit_as(&state, control.caller(), None, &request, state.cluster_time())
                 .map_err(rejected)?;
-            check_new_destinations(control, &before, &volume, spec).await?;
+            check_new_destinations(control, &state, &volume, spec).await?;
         }
         warnings = backups::warnings(&before, &volume, spec);
     }

@@ -40,6 +40,9 @@ pub(super) async fn restore(
         ));
     }
     let source = Source::open(control, request.source.take()).await?;
+    for volume in [&request.volume, &request.target_volume].into_iter().filter(|it| !it.is_empty()) {
+        control.authorize_volume(volume)?;
+    }
     let (sink, events) = mpsc::channel(16);
     let job = RestoreJob { control: control.clone(), source, request, sink };
     crate::background::spawn(async move {
@@ -172,6 +175,7 @@ impl RestoreJob {
     async fn fetch(&self, state: &State, node: &Node, target: &str) -> Result<Downloaded, Status> {
         let request = &self.request;
         let volume = if request.all { target } else { &request.volume };
+        self.control.authorize_volume(target)?;
         let mut catalog = self.source.catalog(volume).await?;
         for name in self.source.vanished(volume, &catalog) {
             download::record_finding(&self.control, volume, BackupAction::RecordLoss(name)).await;
@@ -212,16 +216,21 @@ impl RestoreJob {
     }
 
     async fn adopt(&self, copies: &[Downloaded]) -> Result<(), Status> {
-        let cluster = self.control.cluster()?;
+        let (cluster, caller) = (self.control.cluster()?.unrestricted(), self.control.caller());
         for _ in 0..ATTEMPTS_MAX {
             let state = cluster.read_linearizable().await?;
             let (now, mut changes) = (clock::cluster_time_after(state.cluster_time()), Vec::new());
             for copy in copies {
                 // The previous home node may have returned during the download.
                 plan::check_target(&state, &copy.target, self.request.replace).map_err(rejected)?;
-                changes.extend(admission::admit(&state, &copy.adoption, now).map_err(rejected)?.0);
+                changes.extend(
+                    admission::admit_as(&state, caller, None, &copy.adoption, now).map_err(rejected)?.0,
+                );
             }
             if cluster.commit(changes, now).await?.is_some() {
+                copies
+                    .iter()
+                    .for_each(|it| self.control.audit_snapshot("volume.restore", &it.target, &it.snapshot));
                 return Ok(());
             }
         }

@@ -3,11 +3,13 @@
 use crate::api::control::{Control, rejected};
 use crate::backups::{Access, Repository, resolve};
 use futures_util::future::join_all;
+use rswarm_control::access::{Action, Caller};
 use rswarm_control::admission::has_level;
 use rswarm_control::backups::SnapshotInfo;
 use rswarm_control::backups::restore::{Catalog, check_name, known_destinations, search_destinations};
-use rswarm_control::level;
+use rswarm_control::model::{BackupPolicy, DEFAULT_NAMESPACE, namespace_of};
 use rswarm_control::state::State;
+use rswarm_control::{host_access, level};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,8 +43,11 @@ pub(super) async fn list(
 
 /// Where a request reads snapshots from: what it names, completed by the backup policies.
 pub(super) struct Source {
-    /// The state when the request arrived.
+    /// The caller's view of the state when the request arrived.
     pub(super) state: Arc<State>,
+    /// The whole state, for credentials and permissions.
+    unrestricted: Arc<State>,
+    caller: Arc<Caller>,
     given: pb::BackupSource,
     access: Access,
 }
@@ -52,7 +57,8 @@ impl Source {
         let state = control.read_linearizable().await?;
         has_level(&state, level::VOLUME_OBJECTS).map_err(rejected)?;
         let access = control.backup_access()?;
-        Ok(Self { state, given: given.unwrap_or_default(), access })
+        let (unrestricted, caller) = (control.cluster()?.unrestricted().state(), control.caller().clone());
+        Ok(Self { state, unrestricted, caller, given: given.unwrap_or_default(), access })
     }
 
     /// The volumes in the named destination, or else those with a policy.
@@ -81,7 +87,10 @@ impl Source {
         let volumes = Repository::new(&self.access, &self.destination("", name)?, "").volumes().await;
         let volumes =
             volumes.map_err(|error| Status::failed_precondition(format!("cannot read {name}: {error:#}")))?;
-        Ok(volumes.into_iter().filter(|volume| check_name(volume).is_ok()).collect())
+        Ok(volumes
+            .into_iter()
+            .filter(|volume| check_name(volume).is_ok() && self.caller.sees(volume))
+            .collect())
     }
 
     /// The snapshots of a volume, or of the cluster if the name is empty.
@@ -89,6 +98,12 @@ impl Source {
         if !volume.is_empty() {
             check_name(volume).map_err(rejected)?;
         }
+        let action = match volume {
+            "" => Action::BackUpCluster,
+            _ if self.is_given() => Action::WriteBackup,
+            _ => Action::ReadObjects,
+        };
+        self.caller.require(action, namespace_of(volume)).map_err(rejected)?;
         let names = match self.given.destination.as_str() {
             "" => search_destinations(&self.state, volume),
             name => vec![name.to_owned()],
@@ -125,25 +140,66 @@ impl Source {
 
     /// A destination with its credentials. By default, they are those of a policy that writes to it.
     pub(super) fn destination(&self, volume: &str, name: &str) -> Result<pb::BackupDestination, Status> {
-        let own = self.state.backup_policy(volume);
-        let mut policies = own.into_iter().chain(self.state.backup_policies());
+        let (state, caller, namespace) = (&*self.unrestricted, &*self.caller, self.namespace(volume));
+        let is_usable = |policy: &&Arc<BackupPolicy>| {
+            caller.is_cluster_admin()
+                || !policy.volume.is_empty() && namespace_of(&policy.volume) == namespace
+        };
+        let own = state.backup_policy(volume).filter(is_usable);
+        let mut policies = own.into_iter().chain(state.backup_policies().filter(is_usable));
         let policy = policies.find(|policy| policy.spec.destinations.iter().any(|it| it == name)).or(own);
         let secret = match (self.given.credentials.as_str(), policy) {
             ("", Some(policy)) => policy.spec.credentials.as_str(),
             (secret, _) => secret,
         };
+        // Anyone who sees a policy may use its credentials, but only for that policy's destinations.
+        let is_of_policy = policy.is_some_and(|it| {
+            it.spec.credentials == secret && it.spec.destinations.iter().any(|it| it == name)
+        });
+        if self.is_given() {
+            caller.require(Action::WriteBackup, namespace).map_err(rejected)?;
+        }
+        if !is_of_policy {
+            host_access::check_backup_credentials(state, caller, secret).map_err(rejected)?;
+        }
         let credentials = match &self.given.credentials_file {
-            file if file.is_empty() && !secret.is_empty() => resolve::credentials(&self.state, secret)?,
+            file if file.is_empty() && !secret.is_empty() => {
+                // The error may suggest a similar name, so it comes from the view.
+                resolve::credentials(state, secret).or_else(|_| resolve::credentials(&self.state, secret))?
+            }
             file => file.clone(),
         };
-        resolve::destination(&self.state, name, &credentials)
+        host_access::check_backup_destination(state, caller, namespace, name, &credentials)
+            .map_err(rejected)?;
+        resolve::destination(state, name, &credentials)
+    }
+
+    fn is_given(&self) -> bool {
+        self.given != pb::BackupSource::default()
+    }
+
+    /// The namespace whose policies and exceptions apply to a volume, or without one to a list of volumes.
+    fn namespace<'a>(&'a self, volume: &'a str) -> &'a str {
+        if !volume.is_empty() {
+            return namespace_of(volume);
+        }
+        let granted = self.caller.grants().iter().map(|grant| grant.namespace.as_str());
+        let writable = [DEFAULT_NAMESPACE]
+            .into_iter()
+            .chain(granted)
+            .find(|it| self.caller.can(Action::WriteBackup, it));
+        self.caller.scope.as_deref().or(writable).unwrap_or(DEFAULT_NAMESPACE)
     }
 
     async fn read(&self, volume: &str, name: &str) -> Result<Vec<SnapshotInfo>, String> {
         // An invalid destination is not repeated, because it may contain a password.
         let destination = self.destination(volume, name).map_err(|status| status.message().to_owned())?;
         let snapshots = Repository::new(&self.access, &destination, volume).snapshots().await;
-        snapshots.map_err(|error| format!("cannot read {name}: {error:#}"))
+        // A server's error may quote an access key.
+        snapshots.map_err(|error| match self.caller.can(Action::ReadEnvironment, namespace_of(volume)) {
+            true => format!("cannot read {name}: {error:#}"),
+            false => format!("cannot read {name}; an operator can see why"),
+        })
     }
 }
 

@@ -30,9 +30,11 @@ pub(super) async fn verify(
     mut request: pb::VerifyVolumeBackupRequest,
 ) -> Result<Stream<pb::VerifyVolumeEvent>, Status> {
     let source = Source::open(control, request.source.take()).await?;
+    control.authorize_volume(&request.volume)?;
     let id = u64::from_le_bytes(random_bytes());
     let plan = Verification::plan(&source.state, &request.volume, id, &request.node, &request.command)
         .map_err(rejected)?;
+    plan.restores.keys().try_for_each(|volume| control.authorize_volume(volume))?;
     let (sink, events) = mpsc::channel(16);
     let job =
         VerifyJob { control: control.clone(), cluster: control.cluster()?, source, request, id, plan, sink };
@@ -70,6 +72,7 @@ impl VerifyJob {
     async fn run(&self) -> Result<Done, Status> {
         let (volume, chosen) = (&self.request.volume, self.choose_snapshot().await?);
         let snapshot = to_message(volume, &chosen);
+        self.control.audit_snapshot("backup.verify", volume, &snapshot);
         let Outcome { error, output } = match snapshot.total_bytes {
             // Most databases would initialize themselves, and then be healthy.
             0 => Outcome::failure("it contains no data"),
@@ -84,7 +87,10 @@ impl VerifyJob {
                 error: error.clone(),
             };
             let action = BackupAction::RecordVerification(result);
-            self.cluster.admit(&Request::ChangeBackup { volume: volume.clone(), action, now }).await?;
+            self.cluster
+                .unrestricted()
+                .admit(&Request::ChangeBackup { volume: volume.clone(), action, now })
+                .await?;
         }
         Ok(Done {
             snapshot: Some(snapshot),
@@ -172,8 +178,11 @@ impl VerifyJob {
             tokio::time::sleep(LEASE / 3).await;
             let state = self.cluster.state();
             let Some(renewal) = renew_lease(&state, &self.plan.name) else { continue };
-            if let Err(error) =
-                self.cluster.commit(vec![renewal], clock::cluster_time_after(state.cluster_time())).await
+            if let Err(error) = self
+                .cluster
+                .unrestricted()
+                .commit(vec![renewal], clock::cluster_time_after(state.cluster_time()))
+                .await
             {
                 return error.into();
             }
@@ -182,7 +191,7 @@ impl VerifyJob {
 
     /// Returns whether everything is gone.
     async fn clean_up(&self) -> bool {
-        let (cluster, Verification { name, node, .. }) = (&self.cluster, &self.plan);
+        let (cluster, Verification { name, node, .. }) = (&self.cluster.unrestricted(), &self.plan);
         let Some(network) = cluster.state().network_by_name(name).map(|network| network.id) else {
             return true;
         };

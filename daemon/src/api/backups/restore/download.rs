@@ -79,7 +79,12 @@ pub async fn download(
 pub async fn record_finding(control: &Control, volume: &str, action: BackupAction) {
     let record = async {
         let (volume, now) = (volume.to_owned(), control.manager()?.wall_time().await?);
-        control.cluster()?.admit(&Request::ChangeBackup { volume, action, now }).await.map_err(Status::from)
+        control
+            .cluster()?
+            .unrestricted()
+            .admit(&Request::ChangeBackup { volume, action, now })
+            .await
+            .map_err(Status::from)
     };
     if let Err(error) = record.await {
         tracing::warn!(volume, error = error.message(), "cannot record that a backup is damaged");

@@ -1,0 +1,48 @@
+//! The authors of revisions and releases. The name of an authenticated client has a suffix that no client can claim.
+
+use crate::access::Caller;
+use crate::model::IdentityKind;
+use crate::state::Change;
+
+/// Maximum length of a claimed name, in characters.
+const CLAIMED_CHARS_MAX: usize = 64;
+const VERIFIED_SUFFIX: &str = "(verified)";
+
+/// Whether a stored author was authenticated, and not only claimed by the client.
+pub fn is_verified_author(author: &str) -> bool {
+    author.ends_with(VERIFIED_SUFFIX)
+}
+
+/// The stored form of a name that a client claims.
+pub(super) fn claimed(name: &str) -> String {
+    let clean: String = name.chars().filter(|c| !c.is_control()).take(CLAIMED_CHARS_MAX).collect();
+    clean.replace(VERIFIED_SUFFIX, "(unverified)")
+}
+
+/// The stored form of a caller's name, unless the caller may claim any.
+pub(super) fn verified(caller: &Caller) -> Option<String> {
+    let identity = &caller.identity;
+    match identity.kind {
+        IdentityKind::Socket | IdentityKind::Anonymous => None,
+        IdentityKind::Service if caller.is_cluster_admin() => None,
+        IdentityKind::User => Some(format!("{} {VERIFIED_SUFFIX}", identity.name)),
+        IdentityKind::Token | IdentityKind::Service | IdentityKind::Node => {
+            Some(format!("{identity} {VERIFIED_SUFFIX}"))
+        }
+    }
+}
+
+pub(super) fn set(changes: &mut [Change], name: &str) {
+    for change in changes {
+        name.clone_into(match change {
+            Change::CreateService(service) => &mut service.author,
+            Change::UpdateService { author, .. } => author,
+            Change::SetRebalance { rebalance: Some(rebalance), .. } => &mut rebalance.author,
+            Change::SetPending { pending: Some(pending), .. } if pending.author.is_empty() => {
+                &mut pending.author
+            }
+            Change::AddRelease(release) => &mut release.author,
+            _ => continue,
+        });
+    }
+}

@@ -1,0 +1,171 @@
+//! Authorizes the changes of a caller who is not a cluster admin.
+
+use super::request::service_name;
+use super::specs;
+use crate::access::Action;
+use crate::host_access::{Guard, check_volume_use};
+use crate::ids::{ContentId, NetworkId, ServiceId};
+use crate::model::{ALL_NAMESPACES, ServiceSpec, namespace_of};
+use crate::rejection::Rejection;
+use crate::state::{Change, Object, State, Transaction};
+use crate::time::Timestamp;
+
+/// Checks that each change stays where the caller may take `action`, and confines the specs in them.
+pub(super) fn authorize(
+    guard: &Guard<'_>,
+    action: Action,
+    changes: &mut [Change],
+    now: Timestamp,
+) -> Result<(), Rejection> {
+    changes.iter_mut().try_for_each(|change| authorize_change(guard, action, change))?;
+    check_backup_policies(guard, changes, now)
+}
+
+fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> Result<(), Rejection> {
+    let (state, caller) = (guard.state, guard.caller);
+    let named = |name: &str| match caller.role_in(namespace_of(name)) {
+        Some(_) => caller.require(action, namespace_of(name)),
+        None => Err(Rejection::Denied("the request would change an object in another namespace".into())),
+    };
+    let control = |spec: &ServiceSpec| named(&spec.name).and_then(|()| specs::check_control(guard, spec));
+    // An object that is not in the state is created by an earlier change, which has been authorized.
+    let on_service = |id: ServiceId| service_name(state, &id.to_string()).map_or(Ok(()), |name| named(&name));
+    let on_network = |id: NetworkId| state.network(id).map_or(Ok(()), |it| named(&it.name));
+    let on_content = |id: ContentId| {
+        state.content(id).map_or(Ok(()), |it| named(&it.name).and_then(|()| guard.check_content(it)))
+    };
+    match change {
+        Change::Once { .. } | Change::AddPayload(_) | Change::TouchNamespace { .. } => Ok(()),
+        Change::CreateService(service) => {
+            named(&service.spec.name)?;
+            specs::deploy(guard, &mut service.spec, None)
+        }
+        Change::UpdateService { service, spec, rollback, .. } => {
+            named(&spec.name)?;
+            match state.service(*service) {
+                Some(service) if rollback.is_some() => specs::roll_back(guard, service, spec),
+                Some(service) => specs::update(guard, service, &service.spec, spec),
+                None => specs::deploy(guard, spec, None),
+            }
+        }
+        Change::SetPending { service, pending: Some(pending), .. } => {
+            named(&pending.spec.name)?;
+            match state.service(*service) {
+                Some(service) => specs::update(guard, service, service.desired_spec(), &mut pending.spec),
+                None => specs::deploy(guard, &mut pending.spec, None),
+            }
+        }
+        Change::RemoveService { service, .. } | Change::Declare { object: Object::Service(service), .. } => {
+            state
+                .service(*service)
+                .map_or(Ok(()), |it| control(&it.spec).and_then(|()| control(it.desired_spec())))
+        }
+        Change::SetPending { service, pending: None, .. }
+        | Change::SetUpdateStatus { service, .. }
+        | Change::SetRebalance { service, .. }
+        | Change::StartService { service }
+        | Change::ExpireJob { service, .. }
+        | Change::ShortenStop { service, .. } => on_service(*service),
+        Change::PutCronJob { job, .. } => {
+            named(&job.name)?;
+            let before = state.cron_job(&job.name).map(|it| &it.job);
+            specs::deploy(guard, job, before)
+        }
+        Change::RemoveCronJob { name } => state.cron_job(name).map_or(Ok(()), |it| control(&it.job)),
+        Change::SuspendCronJob { name, .. }
+        | Change::AdvanceCronJob { name, .. }
+        | Change::RecordCronRun { name, .. }
+        | Change::StartCronRun { name, .. }
+        | Change::SetVolume { name, .. }
+        | Change::SetOutcome { owner: name, .. }
+        | Change::DropReleases { owner: name } => named(name),
+        Change::AddRelease(release) => named(&release.set.owner),
+        Change::SetBackupPolicy { volume, .. } if volume.is_empty() => {
+            caller.require(Action::BackUpCluster, ALL_NAMESPACES)
+        }
+        Change::SetBackupPolicy { volume, .. } if action == Action::RunBackup => named(volume),
+        Change::SetBackupPolicy { volume, .. } => {
+            named(volume).and_then(|()| check_volume_use(state, caller, volume))
+        }
+        Change::CreateNetwork(network) => named(&network.name),
+        Change::UpdateNetwork { network, .. }
+        | Change::RemoveNetwork { network }
+        | Change::LabelNetwork { network, .. }
+        | Change::Declare { object: Object::Network(network), .. } => on_network(*network),
+        Change::CreateContent(content) => {
+            named(&content.name)?;
+            guard.check_content(content)?;
+            guard.check_payloads(&[content.current_version().1.payload])
+        }
+        Change::UpdateContent { content, labels, payload, .. } => {
+            on_content(*content)?;
+            guard.check_labels(labels)?;
+            guard.check_payloads(payload.as_slice())
+        }
+        Change::RemoveContent { content, .. } | Change::Declare { object: Object::Content(content), .. } => {
+            on_content(*content)
+        }
+        // Only the cluster itself makes these, or requests that are authorized as a whole.
+        Change::Declare { object: Object::Cluster | Object::Node(_) | Object::Task(_), .. }
+        | Change::SetUnlockKey { .. }
+        | Change::NoteLock { .. }
+        | Change::Preempt { .. }
+        | Change::Init(_)
+        | Change::SetTokens { .. }
+        | Change::SetSettings { .. }
+        | Change::BeginRotation { .. }
+        | Change::TurnRotation { .. }
+        | Change::EndRotation { .. }
+        | Change::NotePapers { .. }
+        | Change::NoteVolumes { .. }
+        | Change::NoteVolumeCopies(_)
+        | Change::SetNamespace { .. }
+        | Change::SetAccount { .. }
+        | Change::ShareNetwork { .. }
+        | Change::Audit(_)
+        | Change::NoteHost { .. }
+        | Change::SetLevel { .. }
+        | Change::SetClockBack
+        | Change::CreateNode(_)
+        | Change::UpdateNode { .. }
+        | Change::OpenSession { .. }
+        | Change::SetNodeStatus { .. }
+        | Change::RemoveNode { .. }
+        | Change::StartAnew { .. }
+        | Change::Reseat { .. }
+        | Change::ReplaceDefaultNetwork(_)
+        | Change::SetGateway { .. }
+        | Change::DropPayloads
+        | Change::SetCertificate { .. }
+        | Change::CreateTask(_)
+        | Change::Allocate { .. }
+        | Change::Assign { .. }
+        | Change::Note { .. }
+        | Change::SetDesired { .. }
+        | Change::UpdateInPlace { .. }
+        | Change::Report(_)
+        | Change::EndTask { .. }
+        | Change::RemoveTask { .. } => caller.require(Action::ManageSettings, ALL_NAMESPACES),
+    }
+}
+
+/// A policy's credentials can name its server, and can change in the same proposal or without the policy.
+fn check_backup_policies(guard: &Guard<'_>, changes: &[Change], now: Timestamp) -> Result<(), Rejection> {
+    if !changes.iter().any(|it| matches!(it, Change::SetBackupPolicy { .. } | Change::UpdateContent { .. })) {
+        return Ok(());
+    }
+    let before = guard.state;
+    let mut transaction = Transaction::new(State::clone(before), before.applied_index() + 1, now);
+    for change in changes {
+        transaction.apply(change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
+    }
+    let after = &transaction.state;
+    for policy in after.backup_policies() {
+        let [old, new] =
+            [before, after].map(|it| crate::backups::credentials_file(it, &policy.spec.credentials).ok());
+        if old != new || before.backup_policy(&policy.volume).is_none_or(|it| it.spec != policy.spec) {
+            guard.check_backup_policy(after, policy)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,78 @@
+//! Keeps the objects of other namespaces out of error messages.
+
+use super::operation;
+use crate::access::{Caller, unmasked_view};
+use crate::admission::{Rejection, Request, admit};
+use crate::model::{ALL_NAMESPACES, NetworkSpec, ServiceSpec, namespace_of};
+use crate::spelling::sanitize_for_display;
+use crate::state::State;
+use crate::time::Timestamp;
+
+/// Replaces an error with the one that the request would get if only the caller's namespaces existed.
+pub(super) fn for_caller(
+    state: &State,
+    caller: &Caller,
+    request: &Request,
+    error: Rejection,
+    now: Timestamp,
+) -> Rejection {
+    // These requests are about objects that no view contains, and their errors repeat only their input.
+    let is_safe = matches!(operation(request), Request::ChangeAccounts(_) | Request::ShareNetwork { .. });
+    if is_safe || caller.role_in(ALL_NAMESPACES).is_some() {
+        return error;
+    }
+    admit(&visible_state(state, caller), request, now).err().unwrap_or_else(|| {
+        Rejection::FailedPrecondition(describe_conflict(state, caller, operation(request)))
+    })
+}
+
+/// The objects of all the caller's namespaces, whichever the call selects.
+pub(super) fn visible_state(state: &State, caller: &Caller) -> State {
+    unmasked_view(state, &Caller::new(caller.identity.clone(), caller.grants().to_vec()))
+}
+
+/// Describes a conflict with another namespace, using only values from the request.
+fn describe_conflict(state: &State, caller: &Caller, request: &Request) -> String {
+    let is_hidden = |name: &str| caller.role_in(namespace_of(name)).is_none();
+    let of_service = |spec: &ServiceSpec| {
+        state.services().filter(|other| is_hidden(&other.spec.name)).find_map(|other| {
+            let port = spec.endpoint.ports.iter().find_map(|own| {
+                let mut ports = other.endpoint.ports.iter();
+                own.published
+                    .filter(|port| ports.any(|it| (it.published, it.protocol) == (*port, own.protocol)))
+            });
+            let mut routes = spec.endpoint.http.iter().map(|route| route.host_and_path());
+            let route =
+                routes.find(|own| other.spec.endpoint.http.iter().any(|it| it.host_and_path() == *own));
+            let address =
+                spec.task.addresses.iter().find(|(id, own)| other.spec.task.addresses.get(*id) == Some(*own));
+            port.map(|port| format!("port {port}"))
+                .or(route.map(|route| format!("the route {}", sanitize_for_display(route))))
+                .or(address.map(|(_, address)| format!("address {address}")))
+        })
+    };
+    let of_network = |spec: &NetworkSpec| {
+        let subnet = spec.subnet?;
+        let is_taken = state.networks().any(|other| is_hidden(&other.name) && other.subnet.overlaps(subnet));
+        is_taken.then(|| format!("subnet {subnet}"))
+    };
+    let taken = match request {
+        Request::CreateService { spec, .. } | Request::UpdateService { spec, .. } => of_service(spec),
+        Request::CreateNetwork(spec) => of_network(spec),
+        Request::ApplySet(set) => set
+            .networks
+            .iter()
+            .find_map(of_network)
+            .or_else(|| set.services.iter().find_map(|it| of_service(&it.spec))),
+        Request::RemoveNetwork { .. } => {
+            return "the network is in use by a service in another namespace".into();
+        }
+        _ => None,
+    };
+    match taken {
+        Some(what) => format!("{what} is already in use in another namespace; choose another"),
+        None => "the request needs a hostname, port, address, name or capacity that is in use in another namespace\n\
+                 help: a cluster admin gets the details by repeating the command with --dry-run"
+            .into(),
+    }
+}

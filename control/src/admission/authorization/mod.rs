@@ -1,0 +1,94 @@
+//! Authorizes writes twice. The request is checked first, which covers retries and requests that change nothing. Then
+//! each resulting change is, which covers whatever the request leads to indirectly.
+
+mod changes;
+mod errors;
+mod request;
+mod specs;
+
+use super::{AdmissionResult, Rejection, Request, RequestResult, admit_once, author, payload_owners};
+use crate::access::{Action, Caller};
+use crate::host_access::Guard;
+use crate::model::namespace_of;
+use crate::state::{Change, RequestId, State};
+use crate::time::Timestamp;
+
+/// Like [`admit_once`], with the permissions and the verified name of a caller.
+pub fn admit_as(
+    state: &State,
+    caller: &Caller,
+    id: Option<RequestId>,
+    request: &Request,
+    now: Timestamp,
+) -> AdmissionResult {
+    let action = request::authorize(state, caller, request)?;
+    if !caller.is_cluster_admin() {
+        if let Request::AddPayload(bytes) = operation(request) {
+            return payload_owners::add(state, caller, bytes, now);
+        }
+        payload_owners::check(state, caller, request)?;
+    }
+    let verified = author::verified(caller);
+    let request = match request {
+        Request::By { request, .. } if verified.is_some() => request.as_ref(),
+        _ => request,
+    };
+    let (mut changes, response) = admit_once(state, id, request, now)
+        .map_err(|error| errors::for_caller(state, caller, request, error, now))?;
+    if matches!(operation(request), Request::Rebalance { services } if services.is_empty()) {
+        changes.retain(|change| is_own_rebalance(state, caller, change));
+    }
+    if let Some(action) = action.filter(|_| !caller.is_cluster_admin()) {
+        check_response(state, caller, action, response)?;
+        let guard = Guard::new(state, caller);
+        changes::authorize(&guard, action, &mut changes, now)?;
+        if let Request::ApplySet(set) = operation(request) {
+            specs::check_declared(&guard, set)?;
+        }
+    }
+    if let Some(name) = verified {
+        author::set(&mut changes, &name);
+    }
+    Ok((changes, response))
+}
+
+/// Checks that a caller has the role for a request, before any work is done for it. [`admit_as`] may still deny it.
+pub fn authorize(state: &State, caller: &Caller, request: &Request) -> Result<(), Rejection> {
+    request::authorize(state, caller, request).map(drop)
+}
+
+/// A request without its author and data policy.
+fn operation(request: &Request) -> &Request {
+    match request {
+        Request::By { request, .. } | Request::WithData { request, .. } => operation(request),
+        _ => request,
+    }
+}
+
+fn is_own_rebalance(state: &State, caller: &Caller, change: &Change) -> bool {
+    let Change::SetRebalance { service, .. } = change else { return true };
+    let namespace = state.service(*service).map(|service| namespace_of(&service.spec.name));
+    namespace.is_some_and(|it| caller.sees_namespace(it) && caller.can(Action::RestartService, it))
+}
+
+/// A stored response may be that of another caller's request with the same ID.
+fn check_response(
+    state: &State,
+    caller: &Caller,
+    action: Action,
+    response: RequestResult,
+) -> Result<(), Rejection> {
+    let name = match response {
+        RequestResult::Service(id) => state.service(id).map(|it| &it.spec.name),
+        RequestResult::Network(id) => state.network(id).map(|it| &it.name),
+        RequestResult::Content(id) => state.content(id).map(|it| &it.name),
+        RequestResult::Done
+        | RequestResult::Payload(_)
+        | RequestResult::Node(_)
+        | RequestResult::Session { .. } => None,
+    };
+    match name.is_none_or(|name| caller.can(action, namespace_of(name))) {
+        true => Ok(()),
+        false => Err(Rejection::Denied("the request ID belongs to another request; use a random one".into())),
+    }
+}

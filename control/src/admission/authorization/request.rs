@@ -1,0 +1,131 @@
+//! The role that each request needs.
+
+use super::errors::visible_state;
+use crate::access::{Action, Caller};
+use crate::admission::{
+    BackupAction, CronAction, DataPolicy, Rejection, Request, find_content, find_network, find_service,
+};
+use crate::model::{ALL_NAMESPACES, namespace_of};
+use crate::state::State;
+use crate::{accounts, host_access};
+
+type Authorized = Result<Option<Action>, Rejection>;
+
+/// Returns the action that the request's changes must be allowed as, or `None` if they need no further check.
+pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Authorized {
+    let named = |action, name: &str| caller.require(action, namespace_of(name)).map(|()| Some(action));
+    let cluster = |action| caller.require(action, ALL_NAMESPACES).map(|()| None);
+    let on_service =
+        |action, text: &str| on_object(state, caller, action, text, |state| service_name(state, text));
+    match request {
+        Request::By { request, .. } => authorize(state, caller, request),
+        Request::WithData { policy, request } => {
+            let action = authorize(state, caller, request)?;
+            Ok(action.map(|action| if *policy == DataPolicy::Abandon { Action::WriteVolume } else { action }))
+        }
+        Request::CreateService { spec, .. } => named(Action::WriteService, &spec.name),
+        // Clients restart and scale by sending the whole spec, so the change decides whether this needs an editor.
+        Request::UpdateService { service, .. } => on_service(Action::RestartService, service),
+        Request::ScaleService { service, .. } => on_service(Action::ScaleService, service),
+        Request::RollbackService { service, .. } => on_service(Action::RollBack, service),
+        Request::PauseUpdate { service, .. } => on_service(Action::PauseUpdate, service),
+        Request::RemoveService { service } | Request::RemoveServiceWithin { service, .. } => {
+            on_service(Action::WriteService, service)
+        }
+        Request::Rebalance { services } => {
+            services.iter().try_for_each(|service| on_service(Action::RestartService, service).map(drop))?;
+            caller.require_in_scope(Action::RestartService).map(|()| Some(Action::RestartService))
+        }
+        Request::ChangeVolume { name, .. } => {
+            let action = named(Action::WriteVolume, name)?;
+            host_access::check_volume_use(state, caller, name).map(|()| action)
+        }
+        Request::ChangeBackup { volume, .. } if volume.is_empty() => cluster(Action::BackUpCluster),
+        Request::ChangeBackup { volume, action, .. } => match action {
+            BackupAction::Run | BackupAction::Cancel => named(Action::RunBackup, volume),
+            BackupAction::Set(_) | BackupAction::Remove | BackupAction::Suspend | BackupAction::Resume => {
+                named(Action::WriteBackup, volume)
+            }
+            BackupAction::StopWriters { .. }
+            | BackupAction::Finish(_)
+            | BackupAction::RecordVerification(_)
+            | BackupAction::RecordDamage(_)
+            | BackupAction::RecordLoss(_) => cluster(Action::BackUpCluster),
+        },
+        Request::ChangeCronJob { name, action, .. } => match action {
+            CronAction::Run | CronAction::Suspend | CronAction::Resume => named(Action::RunCronJob, name),
+            CronAction::Create { .. } | CronAction::Update { .. } | CronAction::Remove => {
+                named(Action::WriteCronJob, name)
+            }
+        },
+        Request::ApplySet(set) => named(Action::WriteStack, &set.owner),
+        Request::RollbackSet { owner, .. } | Request::RemoveSet { owner } => named(Action::WriteStack, owner),
+        Request::CreateNetwork(spec) => named(Action::WriteNetwork, &spec.name),
+        Request::UpdateNetwork { network, .. } | Request::RemoveNetwork { network } => {
+            on_object(state, caller, Action::WriteNetwork, network, |state| {
+                Ok(find_network(state, network)?.name.clone())
+            })
+        }
+        Request::ShareNetwork { network, namespace, action } => {
+            action.authorize(state, caller, network, namespace).map(|()| None)
+        }
+        Request::AddPayload(_) => {
+            caller.require_in_scope(Action::WriteContent).map(|()| Some(Action::WriteContent))
+        }
+        Request::CreateContent(spec) => named(Action::WriteContent, &spec.name),
+        Request::UpdateContent { kind, content, .. } | Request::RemoveContent { kind, content } => {
+            on_object(state, caller, Action::WriteContent, content, |state| {
+                Ok(find_content(state, *kind, content)?.name.clone())
+            })
+        }
+        Request::ChangeAccounts(action) => accounts::authorize(state, caller, action).map(|()| None),
+        Request::ChangeNamespace { .. } => cluster(Action::ManageNamespaces),
+        Request::UpdateSettings { .. } | Request::ReplaceDefaultNetwork { .. } => {
+            cluster(Action::ManageSettings)
+        }
+        Request::ChangeAutolock(_) => cluster(Action::ManageAutolock),
+        Request::RotateToken { .. } => cluster(Action::ManageJoinTokens),
+        Request::RotateRoot(_) | Request::EndRotation | Request::RenewCertificates { .. } => {
+            cluster(Action::ManageCertificates)
+        }
+        Request::UpdateNode(_)
+        | Request::RemoveNode { .. }
+        | Request::Join(_)
+        | Request::OpenSession(_)
+        | Request::Reseat { .. }
+        | Request::Leave { .. } => cluster(Action::ManageNodes),
+    }
+}
+
+/// Authorizes an action on the object that `text` identifies, whose name `find` returns. The result is the same for an
+/// object that the caller cannot see as for a missing one.
+fn on_object(
+    state: &State,
+    caller: &Caller,
+    action: Action,
+    text: &str,
+    find: impl Fn(&State) -> Result<String, Rejection>,
+) -> Authorized {
+    if text.contains('/') {
+        caller.require(action, namespace_of(text))?;
+    } else if !caller.is_cluster_admin() {
+        caller.require_in_scope(action)?;
+        // Admission reports a missing object, unless this is the retry of its removal.
+        if let Ok(name) = find(state) {
+            if caller.role_in(namespace_of(&name)).is_none() {
+                find(&visible_state(state, caller))?;
+            }
+            caller.require(action, namespace_of(&name))?;
+        }
+    }
+    Ok(Some(action))
+}
+
+/// The name of a service, which may have been removed while its tasks are still stopping.
+pub(super) fn service_name(state: &State, text: &str) -> Result<String, Rejection> {
+    find_service(state, text).map(|service| service.spec.name.clone()).or_else(|error| {
+        let id = text.parse().ok();
+        let task = state.tasks().find(|task| task.service_name == text || Some(task.service) == id);
+        task.map(|task| task.service_name.clone()).ok_or(error)
+    })
+}

@@ -1,0 +1,115 @@
+//! Authorizes a new spec of a service or cron job by comparing it with the one that it replaces.
+
+use crate::access::Action;
+use crate::admission::api_socket::assign_api_sockets;
+use crate::host_access::Guard;
+use crate::model::{
+    DeclaredSet, FailureAction, PRIORITY_CRITICAL, PRIORITY_DEFAULT, Service, ServiceSpec, namespace_of,
+    qualify,
+};
+use crate::rejection::Rejection;
+use std::sync::Arc;
+
+/// Confines and checks a spec that the caller has written.
+pub(super) fn deploy(
+    guard: &Guard<'_>,
+    spec: &mut ServiceSpec,
+    before: Option<&ServiceSpec>,
+) -> Result<(), Rejection> {
+    guard.caller.require(Action::WriteService, namespace_of(&spec.name))?;
+    guard.confine(spec, before);
+    check(guard, spec, before)
+}
+
+/// Like [`deploy`], but an operator may restart and scale. `before` is the service's current or pending spec.
+pub(super) fn update(
+    guard: &Guard<'_>,
+    service: &Service,
+    before: &ServiceSpec,
+    spec: &mut ServiceSpec,
+) -> Result<(), Rejection> {
+    let control =
+        check_control(guard, &service.spec).and_then(|()| check_control(guard, service.desired_spec()));
+    if only_restarts_or_scales(before, spec) {
+        return control.map_or(Ok(()), |()| check_automatic_rollback(guard, service, spec));
+    }
+    deploy(guard, spec, Some(before))?;
+    control.and_then(|()| check_automatic_rollback(guard, service, spec))
+}
+
+pub(super) fn roll_back(guard: &Guard<'_>, service: &Service, spec: &ServiceSpec) -> Result<(), Rejection> {
+    if only_restarts_or_scales(&service.spec, spec) {
+        Ok(())
+    } else {
+        check(guard, spec, Some(&service.spec))
+    }
+}
+
+pub(super) fn check_control(guard: &Guard<'_>, spec: &ServiceSpec) -> Result<(), Rejection> {
+    guard.check_control(&spec.name, &spec.task, Some(&spec.labels))
+}
+
+/// Checks the specs of a set as they were submitted. Fields that have no effect now are still stored in the release,
+/// which a cluster admin may roll back to.
+pub(super) fn check_declared(guard: &Guard<'_>, set: &DeclaredSet) -> Result<(), Rejection> {
+    for declared in &set.services {
+        let name = qualify(namespace_of(&set.owner), &declared.spec.name);
+        let before = guard.state.service_by_name(&name).map(|it| it.desired_spec());
+        let before = before.or(guard.state.cron_job(&name).map(|it| &it.job));
+        let mut spec = ServiceSpec { name, ..declared.spec.clone() };
+        assign_api_sockets(guard.state, &mut spec, before)?;
+        guard.confine(&mut spec, before);
+        guard.check_settings(&spec, before)?;
+    }
+    Ok(())
+}
+
+fn check(guard: &Guard<'_>, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Rejection> {
+    before.map_or(Ok(()), |before| check_control(guard, before))?;
+    guard.check_spec(spec, before)?;
+    let (priority, namespace) = (spec.priority(), namespace_of(&spec.name));
+    if before.is_some_and(|before| priority <= before.priority()) {
+        return Ok(());
+    }
+    if priority > PRIORITY_CRITICAL {
+        guard.caller.require(Action::UseCriticalPriority, namespace)?;
+    }
+    let ceiling = guard.state.namespace(namespace).and_then(|it| it.priority_max).unwrap_or(PRIORITY_DEFAULT);
+    if priority > ceiling {
+        return Err(Rejection::Denied(format!(
+            "service {}: priority {priority} exceeds the maximum of {ceiling} in namespace {namespace}\nhelp: use \
+             --priority {ceiling}, or ask a cluster admin for `rswarm namespace update {namespace} --max-priority {priority}`",
+            spec.name
+        )));
+    }
+    Ok(())
+}
+
+fn only_restarts_or_scales(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
+    let before = before.as_submitted();
+    let mut rest = ServiceSpec { spelling: before.spelling.clone(), ..spec.as_submitted().into_owned() };
+    if let Some(replicas) = before.mode.replicas() {
+        rest.mode.resize(replicas);
+    }
+    Arc::make_mut(&mut rest.task).force = before.task.force;
+    rest == *before
+}
+
+/// An update that fails on purpose must not bring back a revision that the caller could not roll back to.
+fn check_automatic_rollback(
+    guard: &Guard<'_>,
+    service: &Service,
+    spec: &ServiceSpec,
+) -> Result<(), Rejection> {
+    if spec.update.failure_action != FailureAction::Rollback || service.is_settled() {
+        return Ok(());
+    }
+    let updated = Service { spec: spec.clone(), ..service.clone() };
+    let Some(revision) = updated.last_good_revision() else { return Ok(()) };
+    check_control(guard, &revision.spec).map_err(|denial| {
+        denial.with_object_prefix(&format!(
+            "a failure of this update could roll back to revision {}",
+            revision.number
+        ))
+    })
+}

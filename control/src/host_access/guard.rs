@@ -1,0 +1,209 @@
+//! Compares what a service can do with what a caller may do.
+
+use super::settings::{self, Setting};
+use super::{HostAccess, volumes};
+use crate::access::{Action, Caller};
+use crate::model::{
+    ALL_NAMESPACES, ApiSocket, ContainerSpec, Grant, Labels, ServiceSpec, TaskSpec, is_generated_volume_name,
+    local_name, namespace_of,
+};
+use crate::rejection::Rejection;
+use crate::spelling::sanitize_for_display;
+use crate::state::State;
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The checks of one request.
+pub(crate) struct Guard<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) caller: &'a Caller,
+    protected: OnceCell<Vec<Protected<'a>>>,
+}
+
+/// A current, pending or still running spec that can do more than the caller may.
+struct Protected<'a> {
+    name: &'a str,
+    task: &'a TaskSpec,
+    denial: Rejection,
+}
+
+impl<'a> Guard<'a> {
+    pub(crate) fn new(state: &'a State, caller: &'a Caller) -> Self {
+        Self { state, caller, protected: OnceCell::new() }
+    }
+
+    /// Limits the fields that depend on the deployer, in a spec that replaces `before`.
+    pub(crate) fn confine(&self, spec: &mut ServiceSpec, before: Option<&ServiceSpec>) {
+        if before.is_some_and(|before| before.task.can_update_in_place_to(&spec.task)) {
+            return;
+        }
+        let namespace = namespace_of(&spec.name);
+        let is_cluster_wide =
+            |it: &ContainerSpec| it.options.api != ApiSocket::Node && it.options.api_namespaces.is_empty();
+        let was_cluster_wide =
+            before.is_some_and(|before| before.task.containers.iter().any(is_cluster_wide));
+        for container in &mut Arc::make_mut(&mut spec.task).containers {
+            if is_cluster_wide(container) && !was_cluster_wide {
+                container.options.api_namespaces = vec![namespace.to_owned()];
+            }
+            container.options.restricts_volumes = !self.allows(namespace, HostAccess::HostVolume)
+                && container.mounts.iter().any(|mount| volumes::named(mount).is_some());
+        }
+    }
+
+    /// Checks that the caller may deploy a complete spec in place of `before`.
+    pub(crate) fn check_spec(
+        &self,
+        spec: &ServiceSpec,
+        before: Option<&ServiceSpec>,
+    ) -> Result<(), Rejection> {
+        self.check_settings(spec, before)?;
+        self.check_route_files(spec)?;
+        for setting in spec.task.containers.iter().filter_map(|it| volumes::find_undeclared(self.state, it)) {
+            self.check_setting(namespace_of(&spec.name), &setting).map_err(|it| about(&spec.name, it))?;
+        }
+        self.check_control(&spec.name, &spec.task, Some(&spec.labels))
+    }
+
+    /// The part of [`Self::check_spec`] that needs no resolved references.
+    pub(crate) fn check_settings(
+        &self,
+        spec: &ServiceSpec,
+        before: Option<&ServiceSpec>,
+    ) -> Result<(), Rejection> {
+        let existing = before.map(|before| settings::of_service(self.state, before)).unwrap_or_default();
+        settings::of_service(self.state, spec)
+            .iter()
+            .filter(|it| it.kind.is_usable_from_container() || !existing.contains(it))
+            .try_for_each(|setting| self.check_setting(namespace_of(&spec.name), setting))
+            .and_then(|()| self.check_sockets(&spec.name, &spec.task))
+            .and_then(|()| self.check_labels(&spec.labels))
+            .map_err(|denial| about(&spec.name, denial))
+    }
+
+    /// Checks that the caller gains nothing by running code in a service's containers.
+    pub(crate) fn check_control(
+        &self,
+        name: &str,
+        task: &TaskSpec,
+        labels: Option<&Labels>,
+    ) -> Result<(), Rejection> {
+        if self.caller.is_cluster_admin() {
+            return Ok(());
+        }
+        self.check_privileges(name, task, labels).map_err(|denial| about(name, denial))?;
+        volumes::names(task).try_for_each(|volume| self.check_volume_users(volume))
+    }
+
+    pub(super) fn check_volume_users(&self, volume: &str) -> Result<(), Rejection> {
+        // The state does not say whose anonymous volume it is.
+        let is_anonymous = is_generated_volume_name(local_name(volume));
+        self.check_users("volume", volume, |task| {
+            is_anonymous || volumes::names(task).any(|name| volumes::may_be_equal(name, volume))
+        })
+    }
+
+    /// Checks that no service that `uses` an object can do more than the caller may.
+    pub(super) fn check_users(
+        &self,
+        kind: &str,
+        name: &str,
+        uses: impl Fn(&TaskSpec) -> bool,
+    ) -> Result<(), Rejection> {
+        if self.caller.is_cluster_admin() {
+            return Ok(());
+        }
+        let mut protected = self.protected.get_or_init(|| self.find_protected()).iter();
+        let Some(user) = protected.find(|it| namespace_of(it.name) == namespace_of(name) && uses(it.task))
+        else {
+            return Ok(());
+        };
+        let object = format!("{kind} {} can affect service {}", sanitize_for_display(name), user.name);
+        Err(user.denial.clone().with_object_prefix(&object))
+    }
+
+    pub(super) fn check_setting(&self, namespace: &str, setting: &Setting) -> Result<(), Rejection> {
+        let Setting { kind, noun, value } = setting;
+        if self.allows(namespace, *kind) {
+            return Ok(());
+        }
+        Err(Rejection::Denied(format!(
+            "{} may not use {noun} `{}`: host access needs a cluster admin\nhelp: a cluster admin can allow it with \
+             `rswarm namespace update {} --allow-host-access {kind}`",
+            self.caller.identity,
+            sanitize_for_display(value),
+            sanitize_for_display(namespace)
+        )))
+    }
+
+    fn allows(&self, namespace: &str, kind: HostAccess) -> bool {
+        self.caller.can(Action::AccessHost, namespace)
+            || self.state.namespace(namespace).is_some_and(|it| it.host_access.contains(kind.word()))
+    }
+
+    fn check_privileges(
+        &self,
+        name: &str,
+        task: &TaskSpec,
+        labels: Option<&Labels>,
+    ) -> Result<(), Rejection> {
+        let unrestricted = task.containers.iter().filter(|it| !it.options.restricts_volumes);
+        let undeclared = unrestricted.filter_map(|it| volumes::find_undeclared(self.state, it));
+        let declared = settings::of_task(task).into_iter().filter(|it| it.kind.is_usable_from_container());
+        declared
+            .chain(undeclared)
+            .try_for_each(|setting| self.check_setting(namespace_of(name), &setting))?;
+        self.check_sockets(name, task)?;
+        self.check_payloads(&task.payload_ids().collect::<Vec<_>>())?;
+        labels.map_or(Ok(()), |labels| self.check_labels(labels))
+    }
+
+    fn check_sockets(&self, name: &str, task: &TaskSpec) -> Result<(), Rejection> {
+        let is_strict = self.state.cluster().is_some_and(|cluster| cluster.settings.access.strict_env);
+        let sockets = task.containers.iter().filter_map(|it| it.options.socket_identity(name));
+        for Grant { namespace, role, .. } in sockets.flat_map(|socket| socket.grants) {
+            let needed = if self.caller.role_in(&namespace) < Some(role) {
+                format!("the {role} role there")
+            } else if !self.caller.can(Action::ReadLogs, &namespace) {
+                "a grant that includes logs".to_owned()
+            } else if !is_strict && !self.caller.can(Action::ReadEnvironment, &namespace) {
+                "the operator role there, because sockets can read environment values".to_owned()
+            } else {
+                continue;
+            };
+            let scope = if namespace == ALL_NAMESPACES {
+                "all namespaces".to_owned()
+            } else {
+                format!("namespace {namespace}")
+            };
+            return Err(Rejection::Denied(format!(
+                "{} may not use an API socket with the {role} role in {scope}: that needs {needed}",
+                self.caller.identity
+            )));
+        }
+        Ok(())
+    }
+
+    fn find_protected(&self) -> Vec<Protected<'a>> {
+        let state = self.state;
+        let services =
+            state.services().filter(|it| !it.is_finished_run()).flat_map(|it| [&it.spec, it.desired_spec()]);
+        let specs = services
+            .chain(state.cron_jobs().map(|it| &it.job))
+            .map(|it| (it.name.as_str(), &it.task, Some(&it.labels)));
+        let mut seen = BTreeSet::new();
+        let tasks = state.tasks().filter(|it| it.is_live() && seen.insert((it.service, it.spec_version)));
+        specs
+            .chain(tasks.map(|it| (it.service_name.as_str(), &it.spec, None)))
+            .filter(|(name, ..)| self.caller.role_in(namespace_of(name)).is_some())
+            .filter_map(|(name, task, labels)| {
+                Some(Protected { name, task, denial: self.check_privileges(name, task, labels).err()? })
+            })
+            .collect()
+    }
+}
+
+fn about(service: &str, denial: Rejection) -> Rejection {
+    denial.with_object_prefix(&format!("service {service}"))
+}
