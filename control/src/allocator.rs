@@ -6,7 +6,7 @@
 use crate::ids::{NetworkId, ServiceId};
 use crate::model::{
     Endpoint, EndpointMode, EndpointSpec, Network, Node, NodeStatus, Observed, PendingReason, PortSpec,
-    Protocol, PublishedPort, ServiceSpec, Subnet, Task,
+    Protocol, PublishedPort, ServiceSpec, Subnet, Task, describe_for, same_namespace,
 };
 use crate::plan::PlanBuilder;
 use crate::state::{Change, Owner, State};
@@ -31,6 +31,7 @@ pub(crate) fn allocate(builder: &mut PlanBuilder) {
         .cloned()
         .collect();
     new.sort_by_key(|task| task.meta.number);
+    crate::quota::hold_back(builder, &mut new);
     let mut used_up = BTreeSet::new();
     let reserved = if new.is_empty() { BTreeSet::new() } else { static_addresses(builder.state()) };
     for task in new {
@@ -55,7 +56,10 @@ fn reclaim_static_addresses(builder: &mut PlanBuilder, task: &Task) {
         let Some(Owner::Task(holder)) = builder.state().address_owner(*network, *address) else { continue };
         let Some(holder) = builder.state().task(holder).cloned() else { continue };
         if builder.state().is_lost(&holder) && !builder.state().keeps_slot(&holder) {
-            let message = format!("its node is lost, and {} needs its address", task.name());
+            let message = format!(
+                "its node is lost, and {} needs its address",
+                describe_for(&holder.service_name, "task", &task.name())
+            );
             builder.propose(Change::EndTask { task: holder.id, observed: Observed::Orphaned, message });
         }
     }
@@ -73,7 +77,9 @@ fn allocate_addresses(
     for id in &task.spec.networks {
         let Some(network) = state.network(*id) else { return Err(format!("network {id} is gone")) };
         let found = match task.spec.addresses.get(id) {
-            Some(address) => Some(address_in_use_error(state, *id, *address).map_or(Ok(*address), Err)?),
+            Some(address) => Some(
+                address_in_use_error(state, &task.service_name, *id, *address).map_or(Ok(*address), Err)?,
+            ),
             None if used_up.contains(id) => None,
             None => free_address(state, network, task.meta.number, reserved),
         };
@@ -87,17 +93,30 @@ fn allocate_addresses(
 }
 
 /// Returns an error message if the static address is already in use.
-fn address_in_use_error(state: &State, network: NetworkId, address: Ipv4Addr) -> Option<String> {
+fn address_in_use_error(
+    state: &State,
+    viewer: &str,
+    network: NetworkId,
+    address: Ipv4Addr,
+) -> Option<String> {
     match state.address_owner(network, address)? {
         Owner::Gateway(_) => None,
-        Owner::Service(id) => {
-            Some(format!("address {address} is the virtual IP of service {}", state.service(id)?.spec.name))
-        }
+        Owner::Service(id) => Some(format!(
+            "address {address} is the virtual IP of {}",
+            describe_for(viewer, "service", &state.service(id)?.spec.name)
+        )),
         Owner::Task(id) => {
             let task = state.task(id)?;
             let fix = format!("; `rswarm restart {}` gives that task another one", task.service_name);
-            let fix = if task.is_wanted() { fix.as_str() } else { "" };
-            Some(format!("address {address} is in use by task {}{fix}", task.name()))
+            let fix = if task.is_wanted() && same_namespace(viewer, &task.service_name) {
+                fix.as_str()
+            } else {
+                ""
+            };
+            Some(format!(
+                "address {address} is in use by {}{fix}",
+                describe_for(viewer, "task", &task.name())
+            ))
         }
     }
 }
@@ -150,7 +169,7 @@ pub(crate) fn allocate_endpoint(
             EndpointMode::Vip => allocate_vips(state, &spec.task.networks, &current.vips, number)?,
             EndpointMode::Dnsrr => BTreeMap::new(),
         },
-        ports: allocate_ports(state, id, &spec.endpoint, &current.ports)?,
+        ports: allocate_ports(state, id, &spec.name, &spec.endpoint, &current.ports)?,
     })
 }
 
@@ -181,6 +200,7 @@ pub(crate) fn allocate_vips(
 pub(crate) fn allocate_ports(
     state: &State,
     service: ServiceId,
+    service_name: &str,
     spec: &EndpointSpec,
     current: &[PublishedPort],
 ) -> Result<Vec<PublishedPort>, String> {
@@ -197,8 +217,8 @@ pub(crate) fn allocate_ports(
         let published = match port.published {
             Some(published) => {
                 if let Some(holder) = state.port_holder(service, &at(published)) {
-                    let name = &holder.spec.name;
-                    return Err(format!("port {published} is already in use by service {name}"));
+                    let holder = describe_for(service_name, "service", &holder.spec.name);
+                    return Err(format!("port {published} is already in use by {holder}"));
                 }
                 // Allow updates to a service that already got this port under an older version.
                 let is_kept = current.iter().any(|p| p.published == published && p.protocol == protocol);

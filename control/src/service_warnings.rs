@@ -21,6 +21,7 @@ pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
     warnings.extend(unknown_address_warnings(state, service));
     warnings.extend(paused_nodes_warning(state, service));
     warnings.extend(route_status::service_warnings(state, service));
+    warnings.extend(state.service(service).into_iter().flat_map(|it| crate::namespaces::warnings(state, it)));
     warnings
 }
 
@@ -33,6 +34,7 @@ pub fn cron_job_warnings(state: &State, name: &str) -> Vec<String> {
     warnings.extend(api_programs::missing_role_warning(&state, run));
     warnings.extend(api_programs::full_access_warning(&state, run));
     warnings.extend(conditions::unenforced_limit_warnings(&state, run));
+    warnings.extend(state.service(run).into_iter().flat_map(|it| crate::namespaces::warnings(&state, it)));
     warnings
 }
 

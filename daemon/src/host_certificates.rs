@@ -27,7 +27,7 @@ pub fn load_all(state: &State) -> (Vec<HostsCertificate>, Vec<(String, String)>)
     (usable, unusable)
 }
 
-/// Rejects changes that would store a certificate that gateways cannot use.
+/// Rejects changes that would store a certificate that gateways cannot use, or one for another namespace's host.
 pub fn check(state: &State, changes: &[Change]) -> Result<(), Rejection> {
     for (name, bytes, is_renewed) in certificates::certificates_in_changes(state, changes) {
         let checked = parse(name, bytes, is_renewed, true).and_then(|certificate| {
@@ -46,7 +46,8 @@ pub fn check(state: &State, changes: &[Change]) -> Result<(), Rejection> {
             ))
         })?;
     }
-    Ok(())
+    let names = |bytes: &[u8]| parse("", bytes, false, false).into_iter().flat_map(|it| it.hosts).collect();
+    rswarm_control::namespaces::check_certificates(state, changes, &names)
 }
 
 fn parse(secret: &str, bytes: &[u8], is_renewed: bool, checks_key: bool) -> Result<HostsCertificate> {

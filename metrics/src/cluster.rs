@@ -1,7 +1,7 @@
 //! Cluster metrics. Only the leader exports service metrics, so that sums over all nodes count nothing twice.
 
-use super::schedules;
 use super::text::{Kind, Labels, TextEncoder};
+use super::{namespaces, schedules};
 use rswarm_client::BackupPolicies;
 use rswarm_control::model::legacy;
 use rswarm_control::model::{CronJob, PendingReason};
@@ -19,6 +19,7 @@ pub(super) struct Cluster {
     pub(super) tasks: Vec<pb::Task>,
     pub(super) cron_jobs: Vec<CronJob>,
     pub(super) backups: BackupPolicies,
+    pub(super) namespaces: Vec<pb::NamespaceStatus>,
 }
 
 /// A service's tasks whose desired state is running, counted by state.
@@ -68,6 +69,7 @@ impl Cluster {
         self.add_nodes(text);
         schedules::add_cron_jobs(text, &self.cron_jobs);
         schedules::add_backups(text, &self.backups);
+        namespaces::add_quotas(text, &self.namespaces);
         let counts = &self.status.problem_counts;
         let problems = Problem::ALL.iter().map(|kind| {
             let count = counts.get(kind.word()).copied().unwrap_or_default();

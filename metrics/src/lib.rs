@@ -10,6 +10,7 @@ pub mod discovery;
 mod gateway;
 mod listen;
 mod machine;
+mod namespaces;
 mod otlp;
 mod schedules;
 #[cfg(test)]
@@ -65,6 +66,7 @@ struct Containers {
     hostname: String,
     /// The requests that the node's gateway has served.
     http: pb::HttpCounts,
+    namespace_usage: std::collections::BTreeMap<String, pb::NamespaceUse>,
 }
 
 impl Metrics {
@@ -105,9 +107,9 @@ impl Containers {
     }
 
     fn read(response: pb::ListContainersResponse) -> Result<Self, Error> {
-        let pb::ListContainersResponse { containers, node, hostname, http, .. } = response;
+        let pb::ListContainersResponse { containers, node, hostname, http, namespace_usage, .. } = response;
         let all = containers.into_iter().map(Container::new).collect::<Result<_, _>>()?;
-        Ok(Self { all, node, hostname, http: http.unwrap_or_default() })
+        Ok(Self { all, node, hostname, http: http.unwrap_or_default(), namespace_usage })
     }
 }
 
@@ -133,6 +135,7 @@ impl MetricsSnapshot {
         versions::add(&mut text, &self.status, &self.machine);
         cluster::add_member(&mut text, &self.status, hostname);
         gateway::add(&mut text, &self.containers.http);
+        namespaces::add_usage(&mut text, &self.containers.namespace_usage);
         if let Some(cluster) = &self.cluster {
             cluster.add(&mut text, self.now_ms);
         }
@@ -150,7 +153,9 @@ async fn fetch_cluster(client: &mut Client) -> Option<Cluster> {
         let tasks = pb::ListTasksRequest { brief: true, ..Default::default() };
         let tasks = client.tasks(tasks).await?.tasks;
         let (cron_jobs, backups) = (client.cron_jobs().await?, client.backup_policies().await?);
-        Ok::<_, rswarm_client::Error>(Cluster { status, services, tasks, cron_jobs, backups })
+        let namespaces = client.namespaces.list_namespaces(pb::ListNamespacesRequest::default()).await?;
+        let namespaces = namespaces.into_inner().namespaces;
+        Ok::<_, rswarm_client::Error>(Cluster { status, services, tasks, cron_jobs, backups, namespaces })
     };
     match timeout(CLUSTER_TIMEOUT, requested).await {
         Ok(Ok(cluster)) => Some(cluster),

@@ -18,7 +18,17 @@ pub fn request_warnings(state: &State, request: &Request, now: Timestamp) -> Vec
         .into_iter()
         .filter(is_changed)
         .flat_map(|id| service_warnings(&requested, id));
-    set(request).map(|set| set_warnings(&requested, set)).into_iter().flatten().chain(of_services).collect()
+    let changed_jobs =
+        requested.cron_jobs().filter(|job| state.cron_job(&job.name).is_none_or(|it| it.job != job.job));
+    let of_jobs =
+        changed_jobs.flat_map(|job| crate::namespaces::warnings(&requested, &job.placeholder_service()));
+    set(request)
+        .map(|set| set_warnings(&requested, set))
+        .into_iter()
+        .flatten()
+        .chain(of_services)
+        .chain(of_jobs)
+        .collect()
 }
 
 fn set(request: &Request) -> Option<&DeclaredSet> {

@@ -26,6 +26,7 @@ impl Explainer<'_> {
             explanation.facts.push(("Node", self.hostname(node)));
         }
         explanation.facts.push(("Wanted", task.desired.to_string()));
+        explanation.facts.extend(self.priority_facts(task.service, Some(task.slot)));
         if let Some(next) = self
             .slot_siblings(task)
             .filter(|other| other.meta.number > task.meta.number)
@@ -115,6 +116,7 @@ impl Explainer<'_> {
         match task.observed {
             _ if self.is_replaced(task) => format!("was lost with node {node} and has been replaced"),
             _ if lost => format!("was last reported {} on {node}, which is down", task.observed),
+            Observed::New if crate::quota::is_held(task) => "is waiting for quota".into(),
             Observed::New => "is waiting for IP addresses".into(),
             Observed::Pending => "is waiting for a node".into(),
             Observed::Running if task.is_wanted() => format!("is running on {node}"),
@@ -170,8 +172,13 @@ impl Explainer<'_> {
             Observed::New | Observed::Pending => {
                 let what = match task.note.as_str() {
                     "" => "a node".to_owned(),
+                    note if crate::quota::is_held(task) => format!("quota: {note}"),
                     note if task.observed == Observed::New => format!("IP addresses: {note}"),
-                    note => note.strip_prefix("no ").map_or(note.to_owned(), |rest| format!("a {rest}")),
+                    note => note
+                        .strip_prefix("no ")
+                        .map_or(note.trim_start_matches("waiting for ").to_owned(), |rest| {
+                            format!("a {rest}")
+                        }),
                 };
                 waits.push(wait(what, since, None));
             }

@@ -43,8 +43,14 @@ named_enum! {
         Route = "route",
         /// A service has more access to the cluster than its role allows.
         Access = "access",
+        /// A namespace is over its quota.
+        Quota = "quota",
+        /// A service or cron job violates an admission policy.
+        Policy = "policy",
         /// The rotation of the root certificate waits for absent nodes.
         Rotation = "rotation",
+        /// A manager does not use the current unlock key, or may be locked.
+        Autolock = "autolock",
         /// A node is unresponsive, but not lost yet.
         NodeSilent = "node-silent",
         /// A manager has no vote.

@@ -25,7 +25,8 @@ pub(crate) use slot_cache::SlotCache;
 pub(crate) use slots::{has_exited_early, has_finished, open_slots, was_interrupted, will_not_restart};
 pub(crate) use stall::unschedulable_services;
 pub(crate) use update::{
-    AUTO_ROLLBACK_AUTHOR, format_seconds, is_current, is_settled_on, resolve_deadlocks, runs_spec_of,
+    AUTO_ROLLBACK_AUTHOR, format_seconds, is_current, is_held_by_budget, is_settled_on, resolve_deadlocks,
+    runs_spec_of,
 };
 
 use crate::ids::ServiceId;

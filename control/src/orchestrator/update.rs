@@ -71,6 +71,13 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     };
     let mut budget = width.saturating_sub(busy);
     for slot in leaving {
+        let stops_first = service.active_update_config().order != UpdateOrder::StartFirst;
+        let state = builder.state();
+        let is_disrupted = |task: &Task| stops_first || volume_use::is_pinned(state, task);
+        if budget > 0 && slot.tasks.iter().any(|task| is_held_by_budget(state, task) && is_disrupted(task)) {
+            builder.record_wait(WaitSubject::Slot(id, slot.slot), WaitReason::DisruptionBudget);
+            continue;
+        }
         // A slot whose tasks never ran is replaced regardless of the limit, since that interrupts nothing.
         let counts = slot.tasks.iter().any(|task| task.status.running_at.is_some());
         let budget_left = if slot.must_move { budget.saturating_sub(waiting) } else { budget };
@@ -182,6 +189,12 @@ pub(super) fn is_drained(state: &State, task: &Task) -> bool {
     state.node_of_task(task).is_some_and(|node| node.availability == Availability::Drain)
 }
 
+/// Whether a task stays on a drained node for now, because its service's disruption budget is used up.
+pub(crate) fn is_held_by_budget(state: &State, task: &Task) -> bool {
+    let is_used_up = |service: &Arc<Service>| crate::disruption::remaining_budget(state, service) == Some(0);
+    task.is_serving() && is_drained(state, task) && state.service(task.service).is_some_and(is_used_up)
+}
+
 /// Whether a task must leave its node: the node is drained, or the task is being rebalanced.
 fn must_leave_node(state: &State, service: &Service, task: &Task) -> bool {
     is_drained(state, task) || service.move_reason(task.id).is_some()
@@ -259,8 +272,10 @@ fn replace(
         state.node_loss_policy(task) == OnNodeLoss::Wait && volume_use::is_pinned(state, task)
     };
     let stays = leaving.must_move && leaving.tasks.iter().any(is_bound);
-    let overlaps =
-        service.active_update_config().order == UpdateOrder::StartFirst && leaving.is_running() && !stays;
+    let overlaps = service.active_update_config().order == UpdateOrder::StartFirst
+        && leaving.is_running()
+        && !stays
+        && crate::quota::allows_overlap(state, service);
     for task in &leaving.tasks {
         if !(overlaps && task.observed == Observed::Running) {
             builder.stop_or_remove_task(task);
@@ -483,6 +498,7 @@ fn has_failed_early(state: &State, service: &Service, task: &Task) -> bool {
     let monitor = service.active_update_config().monitor;
     let early = task.status.running_at.is_none_or(|began| task.status.at.since(began) < monitor);
     match task.observed {
+        _ if task.status.preempted_at.is_some() => false,
         Observed::Failed | Observed::Rejected => early,
         Observed::Completed => early && !service.may_complete() || has_exited_early(state, service, task),
         Observed::Starting => task.is_kept_unhealthy(),
@@ -537,7 +553,7 @@ fn rollback_target(
     service: &Service,
 ) -> Result<(crate::model::ServiceSpec, crate::model::Endpoint), String> {
     let good = service.last_good_revision().ok_or("the service has no previous spec")?;
-    if let Some(network) = good.spec.task.networks.iter().find(|network| state.network(**network).is_none()) {
+    if let Some(network) = state.unusable_network(&good.spec) {
         return Err(format!("its network {network} is gone"));
     }
     let endpoint =
@@ -605,7 +621,9 @@ pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
     let mut stuck = Vec::new();
     let waits =
         |task: &&Arc<Task>| task.observed == Observed::Pending && task.is_wanted() && !task.note.is_empty();
-    for new in builder.state().unscheduled_tasks().filter(waits) {
+    for new in
+        builder.state().unscheduled_tasks().filter(waits).filter(|task| task.status.nominated_node.is_none())
+    {
         let service = builder.state().service(new.service);
         let Some(service) = service.filter(|s| s.active_update_config().order == UpdateOrder::StartFirst)
         else {
@@ -623,6 +641,9 @@ pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
     }
     let mut for_others = None;
     for (old, new) in stuck {
+        if is_held_by_budget(builder.state(), &old) {
+            continue;
+        }
         let mut trial = PlanBuilder::new(builder.state(), builder.now);
         let (observed, message) = (Observed::Shutdown, String::new());
         trial.propose(Change::EndTask { task: old.id, observed, message });

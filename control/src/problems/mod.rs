@@ -3,10 +3,12 @@
 //!
 //! The CLI, JSON output, web UI and metrics all use this list, and each formats it separately.
 
+mod autolock;
 mod backups;
 mod certificates;
 mod cron;
 mod hosts;
+mod namespaces;
 mod nodes;
 mod routes;
 mod services;
@@ -22,6 +24,7 @@ use crate::state::State;
 use crate::time::Timestamp;
 pub use certificates::{expiry_problem, unusable_certificate_problem, user_certificate_problems};
 pub use hosts::{condition_problem, subnet_overlaps};
+pub use namespaces::rule_warnings;
 pub use routes::route_problems;
 use std::collections::BTreeMap;
 
@@ -125,6 +128,7 @@ impl Problems {
 /// The problems that the replicated state shows, unsorted; see [`Problems::from_unsorted`].
 pub fn collect_problems(state: &State, now: Timestamp) -> Vec<Problem> {
     let mut found = nodes::node_problems(state, now);
+    found.extend(autolock::autolock_problems(state));
     found.extend(hosts::condition_problems(state));
     found.extend(services::all_service_problems(state, now));
     found.extend(state.services().filter_map(|service| updates::update_problem(state, service, now)));
@@ -143,6 +147,7 @@ pub fn collect_problems(state: &State, now: Timestamp) -> Vec<Problem> {
         })
     }));
     cron::summarize_runs(state, &mut found, now);
+    found.extend(namespaces::namespace_problems(state, None));
     found
 }
 

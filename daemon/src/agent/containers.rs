@@ -29,6 +29,7 @@ pub fn list(executor: &Executor, agent: Option<&Agent>) -> pb::ListContainersRes
         node: agent.map(|agent| agent.node.clone()).unwrap_or_default(),
         hostname: crate::machine::hostname(),
         http: None,
+        namespace_usage: Default::default(),
     }
 }
 

@@ -78,6 +78,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use usage::UsageCollector;
 use usage::history::History;
+pub use usage::ledger::add_usage;
 use volumes::{NodeVolumes, TransferService};
 
 /// The delay before retrying a step that must succeed.
@@ -348,7 +349,12 @@ impl Agent {
         tracker.spawn(stop.clone().run_until_cancelled_owned(maintained));
         tracker
             .spawn(stop.clone().run_until_cancelled_owned(pid_limits::watch(executor.clone(), found_sender)));
-        tracker.spawn(usage::history::run_sampler(executor.clone(), history.clone(), stop.clone()));
+        tracker.spawn(usage::history::run_sampler(
+            executor.clone(),
+            history.clone(),
+            assignment.clone(),
+            stop.clone(),
+        ));
         tracker.spawn(agent.run(
             EventReceivers {
                 session_messages: incoming,
@@ -387,6 +393,11 @@ impl Agent {
             gateway_ports,
             run_dir: host_services.config.run_dir.clone(),
         })
+    }
+
+    /// The usage counters of each namespace on this node.
+    pub fn namespace_usage(&self) -> std::collections::BTreeMap<String, pb::NamespaceUse> {
+        self.usage_history.namespace_totals()
     }
 
     /// The time of the last message from the leader; `None` before the first.

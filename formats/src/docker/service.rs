@@ -65,7 +65,7 @@ pub fn spec(spec: &ServiceSpec) -> Struct {
 }
 
 pub(super) fn task_template(spec: &ServiceSpec) -> Struct {
-    render_task_spec(&spec.task, &spec.endpoint)
+    render_task_spec(&spec.as_submitted().task, &spec.endpoint)
 }
 
 /// Renders a task spec, including the network aliases and log driver, which rswarm stores elsewhere.

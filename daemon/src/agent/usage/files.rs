@@ -26,7 +26,7 @@ pub struct LayerSizeCache(Mutex<BTreeMap<OsString, u64>>);
 
 /// The error when measuring takes too long.
 #[derive(Debug, PartialEq, Eq)]
-struct DeadlineExceeded;
+pub(super) struct DeadlineExceeded;
 
 /// The free space on the file systems of these directories. With a `deadline`, also the size of each directory that
 /// can be measured in time.
@@ -91,7 +91,7 @@ impl LayerSizeCache {
 
 /// The disk space used by a file, or by a directory with its contents on the same file system. Files that
 /// disappear meanwhile are not counted, and a hard-linked file is counted once.
-fn disk_usage(path: &Path, deadline: Instant) -> Result<u64, DeadlineExceeded> {
+pub(super) fn disk_usage(path: &Path, deadline: Instant) -> Result<u64, DeadlineExceeded> {
     let Ok(root) = fs::symlink_metadata(path) else { return Ok(0) };
     let mut linked = BTreeSet::new();
     let mut sum = root.blocks() * SECTOR_BYTES;

@@ -3,20 +3,26 @@
 
 mod rings;
 
+use super::ledger::{Ledger, add_usage};
+use super::volume_sizes::VolumeSizes;
 use super::{task_runner, usage_since};
 use crate::{machine, machine_load};
 use prost::Message as _;
 use rings::{Measurement, MeasurementsByTask, RingBuffers};
 use rswarm_containers::executor::{Executor, UsageSample};
+use rswarm_control::assignment::Assignment;
+use rswarm_control::model::namespace_of;
 use rswarm_control::time::Timestamp;
 use rswarm_netoverlay::Sockets;
 use rswarm_proto::v1 as pb;
 use rustix::fs::{MemfdFlags, memfd_create};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -32,8 +38,11 @@ const HANDOVER_NAME: &str = "history of use";
 const HANDOVER_BYTES_MAX: u64 = 16 << 20;
 
 /// The measurements of the last hour and the last day.
-#[derive(Debug)]
-pub struct History(Mutex<Samples>);
+#[derive(Debug, Default)]
+pub struct History {
+    samples: Mutex<Samples>,
+    pub(super) volume_sizes: VolumeSizes,
+}
 
 #[derive(Debug)]
 struct Samples {
@@ -41,15 +50,17 @@ struct Samples {
     first_index: u64,
     last_hour: RingBuffers,
     last_day: RingBuffers,
+    ledger: Ledger,
 }
 
-impl Default for History {
+impl Default for Samples {
     fn default() -> Self {
-        Self(Mutex::new(Samples {
+        Self {
             first_index: 0,
             last_hour: RingBuffers::new(SAMPLES_PER_HOUR),
             last_day: RingBuffers::new(BUCKETS_PER_DAY),
-        }))
+            ledger: Ledger::default(),
+        }
     }
 }
 
@@ -58,7 +69,7 @@ impl History {
     pub fn from_handover(sockets: &mut Sockets, now: Timestamp) -> Self {
         let Some(left) = sockets.remove(HANDOVER_NAME) else { return Self::default() };
         match read(left) {
-            Ok(left) => Self(Mutex::new(Samples::from_handover(left, now))),
+            Ok(left) => Self { samples: Mutex::new(Samples::from_handover(left, now)), ..Self::default() },
             Err(error) => {
                 tracing::debug!(%error, "cannot read the resource usage history from the previous daemon");
                 Self::default()
@@ -94,8 +105,18 @@ impl History {
         pb::UseHistory { end_ms, step_ms: step_ms as u32, series: rings.to_proto() }
     }
 
+    /// The usage of each namespace in the last `seconds`.
+    pub fn namespace_usage(&self, seconds: u32) -> pb::UsePeriod {
+        self.lock_samples().ledger.sum(u64::from(seconds) * 1000)
+    }
+
+    /// The running totals of each namespace.
+    pub fn namespace_totals(&self) -> BTreeMap<String, pb::NamespaceUse> {
+        self.lock_samples().ledger.0.total.clone()
+    }
+
     fn lock_samples(&self) -> MutexGuard<'_, Samples> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -119,6 +140,7 @@ impl Samples {
             hour: self.last_hour.to_proto(),
             day: self.last_day.to_proto(),
             day_end: self.last_day.end_step(),
+            ledger: Some(self.ledger.0.clone()),
         }
     }
 
@@ -128,6 +150,7 @@ impl Samples {
             first_index: left.end.saturating_add(away_ms / SAMPLE_INTERVAL.as_millis() as u64),
             last_hour: RingBuffers::from_proto(SAMPLES_PER_HOUR, left.end, left.hour),
             last_day: RingBuffers::from_proto(BUCKETS_PER_DAY, left.day_end, left.day),
+            ledger: Ledger(left.ledger.unwrap_or_default()),
         }
     }
 }
@@ -162,6 +185,28 @@ impl CounterSnapshot {
         }
     }
 
+    /// The usage since `before`, summed by namespace.
+    fn namespace_usage_since(&self, before: &Self, assignment: &Assignment) -> pb::UsePeriod {
+        let (passed, end_ms) = (self.taken_at - before.taken_at, crate::clock::now().0);
+        let (sampled_ms, mut namespaces) = ((passed.as_secs_f64() * 1e3).round() as u64, BTreeMap::new());
+        for (id, now) in &self.tasks.by_container {
+            let Some(task) = task_runner::parse_task_id(id).and_then(|id| assignment.tasks.get(&id)) else {
+                continue;
+            };
+            let used = usage_since(now, before.tasks.by_container.get(id), passed);
+            let reserved = task.spec.resources.reservations;
+            let per_second = pb::NamespaceUse {
+                cpu_seconds: used.nano_cpus as f64 / 1e9,
+                memory_byte_seconds: used.memory_bytes as f64,
+                reserved_cpu_seconds: reserved.nano_cpus as f64 / 1e9,
+                reserved_memory_byte_seconds: reserved.memory_bytes as f64,
+            };
+            let name = namespace_of(&task.service_name).to_owned();
+            add_usage(&mut namespaces, [(&name, &per_second)], sampled_ms as f64 / 1e3);
+        }
+        pb::UsePeriod { start_ms: end_ms.saturating_sub(sampled_ms), end_ms, sampled_ms, namespaces }
+    }
+
     /// The average usage since `before`, by task.
     fn usage_since(&self, before: &Self) -> MeasurementsByTask {
         let machine = pb::Used {
@@ -190,7 +235,12 @@ fn to_measurement(used: pb::Used) -> Measurement {
 }
 
 /// Samples resource usage until `stop` is canceled.
-pub async fn run_sampler(executor: Arc<Executor>, history: Arc<History>, stop: CancellationToken) {
+pub async fn run_sampler(
+    executor: Arc<Executor>,
+    history: Arc<History>,
+    assignment: watch::Receiver<Arc<Assignment>>,
+    stop: CancellationToken,
+) {
     let (begun, first) = (Instant::now(), history.lock_samples().first_index);
     let mut steps = interval(SAMPLE_INTERVAL);
     steps.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -204,6 +254,8 @@ pub async fn run_sampler(executor: Arc<Executor>, history: Arc<History>, stop: C
         if let Some(before) = &before {
             let step = first.saturating_add(begun.elapsed().as_secs() / SAMPLE_INTERVAL.as_secs());
             history.lock_samples().add(step, now.usage_since(before));
+            let sample = now.namespace_usage_since(before, &assignment.borrow());
+            history.lock_samples().ledger.add(sample);
         }
         before = Some(now);
     }

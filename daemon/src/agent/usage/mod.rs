@@ -3,6 +3,8 @@
 
 mod files;
 pub mod history;
+pub mod ledger;
+mod volume_sizes;
 
 use super::task_runner;
 use crate::{machine, machine_load};
@@ -54,6 +56,12 @@ impl UsageCollector {
     /// Measures resource usage, which takes a little more than half a second, or returns the history
     /// or the gateway's counts.
     pub async fn measure(&self, request: pb::UseRequest) -> pb::NodeUse {
+        if request.namespace_seconds > 0 {
+            let namespaces = Some(self.history.namespace_usage(request.namespace_seconds));
+            let volumes =
+                if request.files { self.history.volume_sizes.measure(self.volumes()).await } else { None };
+            return pb::NodeUse { namespaces, volumes, ..Default::default() };
+        }
         if request.history {
             let history = Some(self.history.to_proto(crate::clock::now(), request.day));
             return pb::NodeUse { history, ..Default::default() };
@@ -111,8 +119,7 @@ impl UsageCollector {
             each,
             disks,
             huge_pages,
-            history: None,
-            http: None,
+            ..Default::default()
         }
     }
 

@@ -1,0 +1,165 @@
+//! Requests about namespaces.
+
+use super::validate::{self, invalid};
+use super::{
+    AdmissionResult, Rejection, RequestResult, create_default_network, has_level, out_of_sequence,
+    remove_namespace_networks,
+};
+use crate::host_access::HostAccess;
+use crate::model::{
+    ContainerSpec, DEFAULT_NAMESPACE, NAMESPACE_BYTES_MAX, Namespace, QuotaResource, Resources, Schedule,
+    ServiceSpec, is_namespace_name, namespace_of,
+};
+use crate::namespaces::{self, NamespaceAction, find_namespace};
+use crate::spelling::sanitize_for_display;
+use crate::state::{Change, State};
+use crate::time::{Timestamp, WallTime};
+use crate::{accounts, level, schedule};
+use rswarm_routes::Rule;
+use std::collections::BTreeSet;
+
+const NAMESPACES_MAX: usize = 1_000;
+const HOSTS_MAX: usize = 1_000;
+const PRIORITY_MAX: u32 = 1_000;
+/// The number of objects that an error names.
+const LISTED_MAX: usize = 5;
+
+pub(super) fn change(state: &State, name: &str, action: &NamespaceAction, now: Timestamp) -> AdmissionResult {
+    has_level(state, level::NAMESPACES)?;
+    let changes = match action {
+        NamespaceAction::Create(settings) => {
+            check_new_name(state, name)?;
+            [
+                vec![put(&state.namespace_or_default(name), settings, now)?],
+                create_default_network(state, name, now)?,
+            ]
+            .concat()
+        }
+        NamespaceAction::Update(settings) => {
+            let old = find_namespace(state, name)?;
+            if settings.version != old.version {
+                return Err(out_of_sequence("namespace", name));
+            }
+            vec![put(&old, settings, now)?]
+        }
+        NamespaceAction::Remove => remove(state, name)?,
+    };
+    Ok((changes, RequestResult::Done))
+}
+
+fn check_new_name(state: &State, name: &str) -> Result<(), Rejection> {
+    if !is_namespace_name(name) {
+        return invalid(format!(
+            "invalid namespace name `{}`: use up to {NAMESPACE_BYTES_MAX} lowercase letters, digits and inner hyphens, \
+             beginning with a letter",
+            sanitize_for_display(name)
+        ));
+    }
+    if state.has_namespace(name) {
+        return Err(Rejection::AlreadyExists(format!("a namespace named {name} already exists")));
+    }
+    if state.namespaces().count() >= NAMESPACES_MAX {
+        return invalid(format!("too many namespaces (maximum {NAMESPACES_MAX})"));
+    }
+    // A node can join with the volumes of a namespace that was removed.
+    check_empty(state, name, "would inherit")
+}
+
+fn put(old: &Namespace, settings: &Namespace, now: Timestamp) -> Result<Change, Rejection> {
+    check_settings(settings, now)?;
+    let parse = |host: &String| match host.parse::<Rule>() {
+        Ok(rule) if !host.contains('/') => Ok(rule.to_string()),
+        _ => invalid(format!(
+            "hosts: invalid entry `{}`; use example.org, *.example.org or *",
+            sanitize_for_display(host)
+        )),
+    };
+    let hosts = settings.hosts.iter().map(parse).collect::<Result<_, _>>()?;
+    let volume_bytes = settings.limit(QuotaResource::VolumeBytes).map_or(0, |_| old.volume_bytes);
+    let namespace = Namespace { name: old.name.clone(), hosts, volume_bytes, ..settings.clone() };
+    Ok(Change::SetNamespace {
+        name: old.name.clone(),
+        version: old.version,
+        namespace: Some(Box::new(namespace)),
+    })
+}
+
+fn check_settings(settings: &Namespace, now: Timestamp) -> Result<(), Rejection> {
+    let Namespace { defaults, container_min, container_max, .. } = settings;
+    namespaces::validate_policy(&settings.policy)?;
+    if let Some(kind) = settings.host_access.iter().find(|it| HostAccess::of(it).is_none()) {
+        let all = Vec::from_iter(HostAccess::ALL.iter().map(|it| it.word())).join(", ");
+        return invalid(format!(
+            "unknown kind of host access `{}`; valid kinds: {all}",
+            sanitize_for_display(kind)
+        ));
+    }
+    if let Some(resource) = settings.quota.keys().find(|it| QuotaResource::of(it).is_none()) {
+        return invalid(format!("unknown quota `{}`", sanitize_for_display(resource)));
+    }
+    if settings.hosts.len() > HOSTS_MAX {
+        return invalid(format!("hosts: too many entries (maximum {HOSTS_MAX})"));
+    }
+    if settings.priority_max > Some(PRIORITY_MAX) {
+        return invalid(format!("max-priority: must be at most {PRIORITY_MAX}"));
+    }
+    let ascending = [*container_min, defaults.reservations, defaults.limits, *container_max];
+    let is_ordered =
+        |amount: fn(Resources) -> u64| ascending.into_iter().map(amount).filter(|it| *it > 0).is_sorted();
+    if !is_ordered(|it| it.nano_cpus) || !is_ordered(|it| it.memory_bytes) {
+        return invalid(
+            "the minimum, the default reservation, the default limit and the maximum must be in ascending order",
+        );
+    }
+    let daily = Schedule { expressions: vec!["0 12 * * *".into()], timezone: defaults.timezone.clone() };
+    schedule::validate(&daily, WallTime(now.0))
+        .or_else(|error| invalid(format!("default-timezone: {error}")))?;
+    let mut sample = ServiceSpec::new("sample", 1, ContainerSpec::new("sample"));
+    sample.apply_defaults(defaults.clone());
+    validate::check_service(&sample).map_err(|error| error.with_object_prefix("defaults"))
+}
+
+fn remove(state: &State, name: &str) -> Result<Vec<Change>, Rejection> {
+    let version = find_namespace(state, name)?.version;
+    if name == DEFAULT_NAMESPACE {
+        return invalid("the namespace default cannot be removed");
+    }
+    check_empty(state, name, "still has")?;
+    let mut changes = vec![namespaces::touch(state, name)];
+    changes.extend(remove_namespace_networks(state, name)?);
+    changes.extend(accounts::changes_for_removed_namespace(state, name));
+    let stacks: BTreeSet<_> =
+        state.releases().map(|it| &it.set.owner).filter(|it| namespace_of(it) == name).collect();
+    changes.extend(stacks.into_iter().map(|owner| Change::DropReleases { owner: owner.clone() }));
+    let host_paths = state.cluster_volumes().filter(|it| namespace_of(&it.name) == name);
+    changes.extend(host_paths.map(|it| Change::SetVolume {
+        name: it.name.clone(),
+        version: it.version,
+        volume: None,
+        restart: false,
+    }));
+    changes.push(Change::SetNamespace { name: name.to_owned(), version, namespace: None });
+    Ok(changes)
+}
+
+fn check_empty(state: &State, name: &str, verb: &str) -> Result<(), Rejection> {
+    let volumes = namespaces::volume_names(state, name);
+    let stopping = state.tasks().filter(|it| state.service(it.service).is_none());
+    let objects: BTreeSet<String> = (state.services().map(|it| ("service", &it.spec.name)))
+        .chain(stopping.map(|it| ("stopping tasks of", &it.service_name)))
+        .chain(state.cron_jobs().map(|it| ("cron job", &it.name)))
+        .chain(state.networks().filter(|it| !it.is_default()).map(|it| ("network", &it.name)))
+        .chain(state.contents().map(|it| (it.kind.word(), &it.name)))
+        .chain(state.backup_policies().map(|it| ("backup policy", &it.volume)))
+        .chain(volumes.iter().map(|it| ("volume", it)))
+        .filter(|(_, object)| namespace_of(object) == name)
+        .map(|(kind, object)| format!("{kind} {object}"))
+        .collect();
+    let more = match objects.len() {
+        0 => return Ok(()),
+        1..=LISTED_MAX => String::new(),
+        count => format!(" and {} more", count - LISTED_MAX),
+    };
+    let listed = Vec::from_iter(objects.into_iter().take(LISTED_MAX)).join(", ");
+    Err(Rejection::FailedPrecondition(format!("namespace {name} {verb} {listed}{more}; remove them first")))
+}

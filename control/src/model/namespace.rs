@@ -1,0 +1,187 @@
+//! Namespaces, with their quotas, defaults and policies.
+
+use super::{Constraint, EnvVar, Resources, ServiceSpec};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+const TIMEZONE_VARIABLE: &str = "TZ";
+
+declare! {
+    /// A namespace. `default` has no record until it is changed.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct Namespace [level 7] [wire Namespace] {
+        /// The namespace's name.
+        pub name: String,
+        /// Index of the log entry that last changed the namespace.
+        pub version: u64,
+        /// The kinds of host access that its editors may use.
+        pub host_access: BTreeSet<String>,
+        /// The highest priority of its services; `None` is the default priority.
+        pub priority_max: Option<u32>,
+        /// Its admission policies, which apply in addition to the cluster's.
+        pub policy: AdmissionPolicy,
+        /// Its quotas, by the name of their [`QuotaResource`].
+        pub quota: BTreeMap<String, u64>,
+        /// The hostnames that it may claim; empty allows those that no other namespace has.
+        pub hosts: BTreeSet<String>,
+        /// The settings of tasks that have none of their own.
+        pub defaults: TaskDefaults,
+        /// The lowest limit or reservation of a container; zero means none.
+        pub container_min: Resources,
+        /// The highest limit of a container; zero means none.
+        pub container_max: Resources,
+        /// The size of its volumes when they last crossed their quota, in either direction.
+        pub volume_bytes: u64,
+        /// Index of the log entry that last changed the namespace or added to it. Orders concurrent requests.
+        pub sequence: u64,
+    }
+}
+
+impl Namespace {
+    /// The quota of a resource, if it has one.
+    pub fn limit(&self, resource: QuotaResource) -> Option<u64> {
+        self.quota.get(resource.word()).copied()
+    }
+}
+
+named_enum! {
+    /// What a quota limits.
+    QuotaResource {
+        /// Services and cron jobs.
+        Services = "services",
+        /// Tasks that run at the same time.
+        Tasks = "tasks",
+        /// Billionths of a CPU.
+        Cpu = "cpu",
+        /// Bytes of memory.
+        Memory = "memory",
+        /// Generic resources that have `gpu` in their name.
+        Gpus = "gpus",
+        /// Named volumes.
+        Volumes = "volumes",
+        /// The disk space of volumes.
+        VolumeBytes = "volume-bytes",
+        /// Published ports.
+        Ports = "ports",
+        /// Secrets.
+        Secrets = "secrets",
+    }
+}
+
+impl QuotaResource {
+    /// Formats an amount of this resource.
+    pub fn format(self, amount: u64) -> String {
+        let units = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+        let (unit, scale): (&str, u64) = match self {
+            Self::Cpu => ("", 1_000_000_000),
+            Self::Memory | Self::VolumeBytes => {
+                units.into_iter().find(|(_, scale)| amount >= *scale).unwrap_or(("B", 1))
+            }
+            _ => return amount.to_string(),
+        };
+        format!("{}{unit}", (amount as f64 / scale as f64 * 1e3).round() / 1e3)
+    }
+}
+
+declare! {
+    /// Requirements for the services of the cluster or of a namespace.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct AdmissionPolicy [level 7] [wire AdmissionPolicy, unless default] {
+        /// Prefixes of the allowed image names; empty allows all.
+        pub allowed_registries: Vec<String>,
+        /// Whether the submitted image reference must have a digest.
+        pub requires_digest: bool,
+        /// Whether containers must have CPU and memory limits.
+        pub requires_limits: bool,
+        /// Whether violations are reported, but not rejected.
+        pub only_warns: bool,
+    }
+}
+
+declare! {
+    /// Task settings that come from a namespace. Zero or empty means none.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct TaskDefaults [level 7] [wire TaskDefaults, unless default] {
+        /// The limits.
+        pub limits: Resources,
+        /// The reservations.
+        pub reservations: Resources,
+        /// Constraints, each for services that have none on the same property.
+        pub constraints: Vec<Constraint>,
+        /// The value of `TZ`.
+        pub timezone: String,
+    }
+}
+
+impl ServiceSpec {
+    /// The spec without the settings that came from its namespace.
+    pub fn as_submitted(&self) -> Cow<'_, Self> {
+        let mut spec = Cow::Borrowed(self);
+        if self.defaults != TaskDefaults::default() {
+            spec.to_mut().remove_defaults();
+        }
+        spec
+    }
+
+    /// Removes the settings that came from the namespace, unless they were changed since.
+    pub fn remove_defaults(&mut self) {
+        let applied = std::mem::take(&mut self.defaults);
+        if applied == TaskDefaults::default() {
+            return;
+        }
+        let task = Arc::make_mut(&mut self.task);
+        for field in RESOURCE_FIELDS {
+            let own = &mut task.resources;
+            for (own, mut applied) in
+                [(&mut own.limits, applied.limits), (&mut own.reservations, applied.reservations)]
+            {
+                if field(own) == field(&mut applied) {
+                    *field(own) = 0;
+                }
+            }
+        }
+        task.placement.constraints.retain(|it| !applied.constraints.contains(it));
+        for container in task.containers.iter_mut().filter(|_| !applied.timezone.is_empty()) {
+            // Viewers get the value masked.
+            container.env.retain(|it| {
+                it.name != TIMEZONE_VARIABLE || it.value != applied.timezone && it.value != "***"
+            });
+        }
+    }
+
+    /// Replaces the settings from the namespace with these, where the spec has none of its own.
+    pub(crate) fn apply_defaults(&mut self, mut defaults: TaskDefaults) {
+        self.remove_defaults();
+        if defaults == TaskDefaults::default() {
+            return;
+        }
+        let task = Arc::make_mut(&mut self.task);
+        for field in RESOURCE_FIELDS {
+            let (limit, reserved) =
+                (field(&mut task.resources.limits), field(&mut task.resources.reservations));
+            let (new_limit, new_reserved) = (field(&mut defaults.limits), field(&mut defaults.reservations));
+            // A default never puts the reservation above the limit.
+            *new_limit = if *limit == 0 && *new_limit != 0 { (*new_limit).max(*reserved) } else { 0 };
+            *limit += *new_limit;
+            *new_reserved = match (*reserved, *limit) {
+                (0, 0) => *new_reserved,
+                (0, limit) => limit.min(*new_reserved),
+                _ => 0,
+            };
+            *reserved += *new_reserved;
+        }
+        defaults.constraints.retain(|it| task.placement.constraints.iter().all(|own| own.key != it.key));
+        task.placement.constraints.extend(defaults.constraints.iter().cloned());
+        if task.containers.iter().flat_map(|it| &it.env).any(|it| it.name == TIMEZONE_VARIABLE) {
+            defaults.timezone.clear();
+        }
+        for container in task.containers.iter_mut().filter(|_| !defaults.timezone.is_empty()) {
+            container.env.push(EnvVar { name: TIMEZONE_VARIABLE.into(), value: defaults.timezone.clone() });
+        }
+        self.defaults = defaults;
+    }
+}
+
+const RESOURCE_FIELDS: [fn(&mut Resources) -> &mut u64; 2] =
+    [|it| &mut it.nano_cpus, |it| &mut it.memory_bytes];

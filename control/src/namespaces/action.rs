@@ -1,0 +1,54 @@
+//! What a cluster admin does to a namespace.
+
+use crate::model::{Namespace, QuotaResource};
+
+/// A change to a namespace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NamespaceAction {
+    /// Create it with these settings, and with its default network.
+    Create(Box<Namespace>),
+    /// Replace its settings, if it still has their version.
+    Update(Box<Namespace>),
+    /// Remove it with its grants, tokens and default network. It must have no other objects.
+    Remove,
+}
+
+impl NamespaceAction {
+    /// The action's name and the resulting settings, for the audit log.
+    pub fn describe(&self) -> (&'static str, String) {
+        match self {
+            Self::Create(namespace) => ("namespace.create", describe_settings(namespace)),
+            Self::Update(namespace) => ("namespace.update", describe_settings(namespace)),
+            Self::Remove => ("namespace.remove", String::new()),
+        }
+    }
+}
+
+fn describe_settings(namespace: &Namespace) -> String {
+    let Namespace { host_access, priority_max, policy, hosts, defaults, .. } = namespace;
+    let mut all: Vec<String> = host_access.iter().map(|it| format!("allow-host-access={it}")).collect();
+    all.extend(priority_max.map(|it| format!("max-priority={it}")));
+    all.extend(
+        QuotaResource::ALL.iter().filter_map(|it| Some(format!("{it}={}", it.format(namespace.limit(*it)?)))),
+    );
+    all.extend(hosts.iter().map(|it| format!("hosts={it}")));
+    all.extend(policy.allowed_registries.iter().map(|it| format!("allow-registry={it}")));
+    all.extend(policy.requires_digest.then(|| "require-digest".into()));
+    all.extend(policy.requires_limits.then(|| "require-limits".into()));
+    all.extend(policy.only_warns.then(|| "policy-mode=warn".into()));
+    for (flag, resources) in [
+        ("default-limit", defaults.limits),
+        ("default-reserve", defaults.reservations),
+        ("min", namespace.container_min),
+        ("max", namespace.container_max),
+    ] {
+        for (resource, amount) in
+            [(QuotaResource::Cpu, resources.nano_cpus), (QuotaResource::Memory, resources.memory_bytes)]
+        {
+            all.extend((amount > 0).then(|| format!("{flag}-{resource}={}", resource.format(amount))));
+        }
+    }
+    all.extend(defaults.constraints.iter().map(|it| format!("default-constraint={it}")));
+    all.extend((!defaults.timezone.is_empty()).then(|| format!("default-timezone={}", defaults.timezone)));
+    all.join(" ")
+}

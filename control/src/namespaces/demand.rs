@@ -1,0 +1,169 @@
+//! How much of its quotas a namespace uses, counting what its specs ask for.
+
+use super::find_namespace;
+use crate::model::QuotaResource::{self, Ports, Secrets, Services, VolumeBytes, Volumes};
+use crate::model::{
+    ContentKind, Mount, Namespace, Service, Slot, VolumeKind, is_generated_volume_name, local_name,
+    namespace_of,
+};
+use crate::orchestrator::desired_task_count;
+use crate::quota::Amounts;
+use crate::rejection::Rejection;
+use crate::state::{Change, State};
+use crate::template::Placeholders;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The number of volumes beyond which counting stops, so that a huge spec cannot stall admission.
+const COUNTED_VOLUMES_MAX: usize = 100_000;
+
+/// What counts toward the quotas of a namespace.
+pub fn demand(state: &State, namespace: &str) -> Amounts {
+    let is_own = |name: &str| namespace_of(name) == namespace;
+    let mut total = Amounts::default();
+    for service in state.services().filter(|it| is_own(&it.spec.name) && !it.is_finished_run()) {
+        let pending = with_pending_spec(service).map(|it| service_demand(state, &it));
+        total = total.plus(service_demand(state, service).max(pending.unwrap_or_default()));
+    }
+    total[Services] += state.cron_jobs().filter(|it| is_own(&it.name)).count() as u64;
+    total[Secrets] = state.contents_by_kind(ContentKind::Secret).filter(|it| is_own(&it.name)).count() as u64;
+    total[Volumes] =
+        volume_names(state, namespace).iter().filter(|it| !is_generated_volume_name(local_name(it))).count()
+            as u64;
+    total[VolumeBytes] = state.namespace(namespace).map_or(0, |it| it.volume_bytes);
+    total
+}
+
+/// Checks that a node may create the volume with this stored name. `local` are the volumes of that node, which it may
+/// not have reported yet.
+pub fn check_new_volume(state: &State, name: &str, local: &[String]) -> Result<(), Rejection> {
+    let namespace = find_namespace(state, namespace_of(name))?;
+    if namespace.quota.is_empty() {
+        return Ok(());
+    }
+    // Anonymous volumes count here, since a client can choose a name that looks like theirs.
+    let mut names = volume_names(state, &namespace.name);
+    names.extend(local.iter().filter(|it| namespace_of(it) == namespace.name).cloned());
+    if !is_generated_volume_name(local_name(name)) {
+        names.retain(|it| !is_generated_volume_name(local_name(it)));
+    }
+    check_growth(&namespace, Volumes, names.len() as u64, u64::from(!names.contains(name)))
+}
+
+/// The change that records a measurement, if it is on the other side of the quota than the recorded one. An incomplete
+/// measurement is a lower bound.
+pub fn record_volume_bytes(namespace: &Namespace, volume_bytes: u64, is_complete: bool) -> Option<Change> {
+    let limit = namespace.limit(VolumeBytes)?;
+    let is_full = volume_bytes >= limit;
+    (is_full != (namespace.volume_bytes >= limit) && (is_full || is_complete)).then(|| Change::SetNamespace {
+        name: namespace.name.clone(),
+        version: namespace.version,
+        namespace: Some(Box::new(Namespace { volume_bytes, ..namespace.clone() })),
+    })
+}
+
+/// Describes the quotas that a namespace exceeds.
+pub(crate) fn exhausted_quotas(state: &State, namespace: &Namespace) -> Vec<String> {
+    let used = if namespace.quota.is_empty() { Amounts::default() } else { demand(state, &namespace.name) };
+    let describe = |resource: &QuotaResource| {
+        let limit = namespace.limit(*resource).filter(|limit| used[*resource] > *limit)?;
+        Some(format!("{resource} {} of {}", resource.format(used[*resource]), resource.format(limit)))
+    };
+    QuotaResource::ALL.iter().filter_map(describe).collect()
+}
+
+/// The volumes that a namespace has, or that its services and cron jobs will create.
+pub(crate) fn volume_names(state: &State, namespace: &str) -> BTreeSet<String> {
+    let is_own = |name: &str| namespace_of(name) == namespace;
+    let recorded =
+        state.cluster_volumes().filter(|it| it.kind != VolumeKind::HostPath).map(|it| it.name.clone());
+    let copies = state.nodes().flat_map(|node| state.copies_on(node.id)).map(|copy| copy.name);
+    let mut names: BTreeSet<String> = recorded.chain(copies).filter(|name| is_own(name)).collect();
+    for service in state.services().filter(|it| is_own(&it.spec.name) && it.run_of.is_none()) {
+        add_mounted_volumes(service, &mut names);
+        with_pending_spec(service).iter().for_each(|pending| add_mounted_volumes(pending, &mut names));
+    }
+    for job in state.cron_jobs().filter(|it| is_own(&it.name)) {
+        add_mounted_volumes(&job.placeholder_service(), &mut names);
+    }
+    names
+}
+
+/// Rejects growth beyond a quota. Returns whether anything grows in a namespace that has quotas.
+pub(super) fn check(before: &State, after: &State, namespace: &Namespace) -> Result<bool, Rejection> {
+    if namespace.quota.is_empty() {
+        return Ok(false);
+    }
+    let [used, wanted] = [before, after].map(|state| demand(state, &namespace.name));
+    for &resource in QuotaResource::ALL {
+        check_growth(namespace, resource, used[resource], wanted[resource].saturating_sub(used[resource]))?;
+    }
+    Ok(used.max(wanted) != used)
+}
+
+fn check_growth(
+    namespace: &Namespace,
+    resource: QuotaResource,
+    used: u64,
+    more: u64,
+) -> Result<(), Rejection> {
+    let reject = |resource: QuotaResource, used, limit, needed: String| {
+        let (name, used, limit) = (&namespace.name, resource.format(used), resource.format(limit));
+        Err(Rejection::FailedPrecondition(format!(
+            "{resource} quota of namespace {name} exceeded: {used} of {limit} used, and the request needs {needed}\n\
+             help: free some, or have a cluster admin run `rswarm namespace update {name} --quota {resource}=…`"
+        )))
+    };
+    match (namespace.limit(resource), namespace.limit(VolumeBytes)) {
+        _ if more == 0 => Ok(()),
+        (Some(limit), _) if used.saturating_add(more) > limit => {
+            reject(resource, used, limit, format!("{} more", resource.format(more)))
+        }
+        (_, Some(limit)) if resource == Volumes && namespace.volume_bytes >= limit => {
+            reject(VolumeBytes, namespace.volume_bytes, limit, "a new volume".into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A slot whose task is larger than the spec counts as that task, because the update may never replace it.
+fn service_demand(state: &State, service: &Service) -> Amounts {
+    let (count, cost) = (desired_task_count(state, service) as usize, Amounts::of_task(&service.spec.task));
+    let mut outdated: BTreeMap<Slot, Amounts> = BTreeMap::new();
+    for task in state.tasks_of(service.id).filter(|it| it.spec_version != service.spec_version) {
+        if task.is_live() && task.is_wanted() && !service.spec.mode.is_job() {
+            let largest = outdated.entry(task.slot).or_insert(cost);
+            *largest = largest.max(Amounts::of_task(&task.spec));
+        }
+    }
+    let current = cost.times(count.saturating_sub(outdated.len()) as u64);
+    let mut total = outdated.into_values().take(count).fold(current, Amounts::plus);
+    total[Services] = u64::from(service.run_of.is_none());
+    total[Ports] = service.spec.endpoint.ports.len() as u64;
+    total
+}
+
+/// The service as it will be once its pending spec is current.
+fn with_pending_spec(service: &Service) -> Option<Service> {
+    let spec = service.pending.as_ref()?.spec.clone();
+    let spec_version = service.spec_version + u64::from(spec.task != service.spec.task);
+    Some(Service { spec, spec_version, expired_at: None, ..service.clone() })
+}
+
+fn add_mounted_volumes(service: &Service, names: &mut BTreeSet<String>) {
+    for mount in service.spec.task.mounts() {
+        let Mount::Volume { source, .. } = mount else { continue };
+        let slots = match service.spec.mode.replicas() {
+            _ if source.is_empty() || is_uncountable(source, service.spec.mode.is_global()) => 0,
+            Some(replicas) if source.contains(".Task.Slot") => replicas,
+            _ => 1,
+        };
+        let slots = (1..=slots).take(COUNTED_VOLUMES_MAX.saturating_sub(names.len()));
+        names.extend(slots.map(|slot| Placeholders::for_slot(service, Slot::Replica(slot)).expand(source)));
+    }
+}
+
+/// Whether a mount's source stands for a number of volumes that is not known in advance.
+pub(super) fn is_uncountable(source: &str, is_global: bool) -> bool {
+    let varies = [".Node.", ".Task.ID", ".Task.Name"].iter().any(|it| source.contains(it));
+    source.contains("{{") && (varies || is_global && source.contains(".Task.Slot"))
+}

@@ -1,0 +1,210 @@
+//! Which namespace may serve a hostname. A host belongs to one namespace with all its paths, because a longer path or
+//! a higher priority would take over its requests. Traefik labels count even if the gateway ignores them, since Traefik
+//! itself may read them.
+
+use super::{affected_namespaces, state_after, submitted_spec};
+use crate::http::GATEWAY_PORTS;
+use crate::model::{ACME_LABEL, DEFAULT_NAMESPACE, Namespace, Protocol, ServiceSpec, namespace_of};
+use crate::rejection::Rejection;
+use crate::spelling::sanitize_for_display;
+use crate::state::{Change, State};
+use rswarm_routes::{HostRule, PathRule, Pattern, Rule, labels};
+use std::collections::BTreeSet;
+
+/// Returns the hostnames in a certificate, which this crate cannot parse.
+type CertificateNames<'a> = &'a dyn Fn(&[u8]) -> Vec<String>;
+
+/// The entry of a `hosts` quota that allows every claim, even on the hosts of other namespaces.
+const ALL_HOSTS: &str = "*";
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Claim {
+    host: HostRule,
+    source: Source,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    /// A route that never outranks one for a more specific host.
+    Route,
+    /// A Traefik router for many hosts, with a fingerprint of the settings that decide which requests it wins.
+    Router(u64),
+    /// A published port that replaces the gateway's.
+    Port(u16),
+    Certificate,
+}
+
+/// Repeats admission's check of hostnames, including those in certificate secrets.
+pub fn check_certificates(
+    state: &State,
+    changes: &[Change],
+    names: CertificateNames<'_>,
+) -> Result<(), Rejection> {
+    // Admission marks every proposal that claims a host in this way.
+    if !changes
+        .iter()
+        .any(|it| matches!(it, Change::TouchNamespace { name, .. } if name == DEFAULT_NAMESPACE))
+    {
+        return Ok(());
+    }
+    let after = state_after(state, changes)?;
+    let mut affected = affected_namespaces(state, changes).into_iter();
+    affected.try_for_each(|name| {
+        check(state, &after, changes, &after.namespace_or_default(name), names).map(drop)
+    })
+}
+
+/// Checks the claims that the changes add to a namespace. Returns whether there are any.
+pub(super) fn check(
+    before: &State,
+    after: &State,
+    changes: &[Change],
+    namespace: &Namespace,
+    names: CertificateNames<'_>,
+) -> Result<bool, Rejection> {
+    let is_own = |name: &str| namespace_of(name) == namespace.name;
+    let mut new = &certificate_claims(after, &is_own, names) - &certificate_claims(before, &is_own, names);
+    for (spec, old) in
+        changes.iter().filter_map(|it| submitted_spec(before, it)).filter(|it| is_own(&it.0.name))
+    {
+        new.extend(&spec_claims(spec) - &old.map(spec_claims).unwrap_or_default());
+    }
+    if new.is_empty() || namespace.hosts.contains(ALL_HOSTS) {
+        return Ok(!new.is_empty());
+    }
+    let (own, routes) = (route_claims(before, &is_own), route_claims(after, &|name| !is_own(name)));
+    let certificates = certificate_claims(after, &|name| !is_own(name), names);
+    // The certificates in `default` serve the routes of all namespaces.
+    let private =
+        certificate_claims(after, &|name| !is_own(name) && namespace_of(name) != DEFAULT_NAMESPACE, names);
+    for claim in &new {
+        let mut others =
+            routes.iter().chain(if claim.source == Source::Certificate { &certificates } else { &private });
+        let why = match outside_quota(namespace, claim) {
+            Some(why) => why,
+            None if own.contains(claim) || !others.any(|other| takes_over(namespace, claim, other)) => {
+                continue;
+            }
+            None => "it overlaps a host of another namespace".to_owned(),
+        };
+        return Err(Rejection::FailedPrecondition(format!(
+            "namespace {0} may not claim {1}: {why}\nhelp: use another host, or have a cluster admin run \
+             `rswarm namespace update {0} --quota hosts=…`",
+            namespace.name,
+            claim.describe()
+        )));
+    }
+    Ok(true)
+}
+
+/// Describes a host of an existing spec that its namespace could no longer claim.
+pub(super) fn violation(state: &State, spec: &ServiceSpec) -> Option<String> {
+    let namespace = state.namespace(namespace_of(&spec.name)).filter(|it| !it.hosts.is_empty())?;
+    let claim = spec_claims(spec).into_iter().find(|claim| outside_quota(namespace, claim).is_some())?;
+    Some(format!("violates the hosts quota of namespace {}: it claims {}", namespace.name, claim.describe()))
+}
+
+fn outside_quota(namespace: &Namespace, claim: &Claim) -> Option<String> {
+    let hosts = &namespace.hosts;
+    if hosts.contains(ALL_HOSTS) || hosts.is_empty() && namespace.name == DEFAULT_NAMESPACE {
+        return None;
+    }
+    if matches!(claim.host, HostRule::Any | HostRule::Pattern(_)) {
+        return Some("that needs `*` in its hosts quota".into());
+    }
+    let host = host_text(&claim.host);
+    let covers =
+        |entry: &String| entry.strip_prefix('*').map_or(*entry == host, |suffix| host.ends_with(suffix));
+    (!hosts.is_empty() && !hosts.iter().any(covers))
+        .then(|| format!("its hosts quota allows only {}", Vec::from_iter(hosts.iter().cloned()).join(", ")))
+}
+
+/// Whether `claim`, which is within the namespace's quota, could get requests that `other` is meant to get.
+fn takes_over(namespace: &Namespace, claim: &Claim, other: &Claim) -> bool {
+    use HostRule::{Any, Name, Pattern as Regexp, Wildcard};
+    // With a quota, a cluster admin has assigned the host, so that it may be carved out of a broader claim.
+    let is_assigned = !namespace.hosts.is_empty();
+    let is_child = |name: &str, domain: &str| name.split_once('.').is_some_and(|(_, rest)| rest == domain);
+    let matches = |pattern: &str, host: &str| Pattern::from(pattern).is_match(host);
+    match (&claim.host, &other.host) {
+        (Name(name), Name(held)) => name == held && !namespace.hosts.contains(name),
+        (Name(name), Wildcard(domain)) => !is_assigned && is_child(name, domain),
+        (Wildcard(domain), Name(held)) => is_child(held, domain),
+        (Wildcard(domain), Wildcard(held)) => domain == held,
+        // A catch-all is a fallback, and reserves no host.
+        (Name(_) | Wildcard(_), Any) => false,
+        (Name(_) | Wildcard(_), Regexp(held)) => {
+            !is_assigned
+                && matches(held, &host_text(&claim.host).replace('*', "a"))
+                && !matches(held, "unclaimed.invalid")
+        }
+        (Regexp(pattern), Name(held)) => matches(pattern, held),
+        (Any, held) if claim.source == Source::Route => *held == Any,
+        (Any | Regexp(_), _) => true,
+    }
+}
+
+/// The claims of the selected services and cron jobs, including specs that can become current without a request.
+fn route_claims(state: &State, selects: &dyn Fn(&str) -> bool) -> BTreeSet<Claim> {
+    let specs = state.services().flat_map(|service| {
+        let rollback = if service.is_settled() { None } else { service.last_good_revision() };
+        [Some(&service.spec), service.pending.as_ref().map(|it| &it.spec), rollback.map(|it| &it.spec)]
+    });
+    let specs = specs.flatten().chain(state.cron_jobs().map(|it| &it.job));
+    specs.filter(|spec| selects(&spec.name)).flat_map(spec_claims).collect()
+}
+
+fn spec_claims(spec: &ServiceSpec) -> BTreeSet<Claim> {
+    let native = spec.endpoint.http.iter().filter_map(|route| route.route_or_blocked());
+    let mut claims: BTreeSet<_> =
+        native.map(|it| Claim { host: it.rule.host, source: Source::Route }).collect();
+    let all_labels = spec.task.containers.iter().flat_map(|it| &it.labels).chain(&spec.labels);
+    claims.extend(labels::claimed_hosts(all_labels).into_iter().map(|(host, settings)| {
+        let source = if matches!(host, HostRule::Name(_)) { Source::Route } else { Source::Router(settings) };
+        Claim { host, source }
+    }));
+    let ports =
+        spec.endpoint.ports.iter().filter(|it| it.protocol == Protocol::Tcp).filter_map(|it| it.published);
+    claims.extend(
+        ports
+            .filter(|it| GATEWAY_PORTS.contains(it))
+            .map(|it| Claim { host: HostRule::Any, source: Source::Port(it) }),
+    );
+    claims
+}
+
+/// The claims of the selected certificates. Those that the cluster obtains itself follow from routes.
+fn certificate_claims(
+    state: &State,
+    selects: &dyn Fn(&str) -> bool,
+    names: CertificateNames<'_>,
+) -> BTreeSet<Claim> {
+    let secrets = state.contents().filter(|it| it.is_certificate() && selects(&it.name));
+    secrets
+        .filter(|it| !it.labels.contains_key(ACME_LABEL) || namespace_of(&it.name) != DEFAULT_NAMESPACE)
+        .filter_map(|it| state.payload(it.current_version().1.payload))
+        .flat_map(|payload| names(&payload.bytes.0))
+        .map(|name| {
+            let host = name.parse::<Rule>().map_or(HostRule::Name(name), |rule| rule.host);
+            Claim { host, source: Source::Certificate }
+        })
+        .collect()
+}
+
+fn host_text(host: &HostRule) -> String {
+    Rule { host: host.clone(), path: PathRule::default() }.to_string()
+}
+
+impl Claim {
+    fn describe(&self) -> String {
+        let host = sanitize_for_display(&host_text(&self.host));
+        match (&self.source, &self.host) {
+            (Source::Port(port), _) => format!("port {port}, which gets the requests for all hosts"),
+            (Source::Certificate, _) => format!("a certificate for {host}"),
+            (Source::Router(_), HostRule::Any) => {
+                "all hosts, with a Traefik rule that is invalid or not limited to a host".into()
+            }
+            _ => format!("the host {host}"),
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The rules of namespaces: defaults, admission policies, quotas and hostnames.
+//!
+//! They are checked on the state that a request would produce, so they cover every kind of request. What a namespace
+//! already has is never a reason to reject one.
+
+mod action;
+mod demand;
+mod hosts;
+mod policy;
+
+pub use crate::quota::Amounts;
+pub use action::NamespaceAction;
+pub use demand::{check_new_volume, demand, record_volume_bytes};
+pub(crate) use demand::{exhausted_quotas, volume_names};
+pub use hosts::check_certificates;
+pub use policy::check_image;
+pub(crate) use policy::validate_policy;
+
+use crate::model::{
+    AdmissionPolicy, DEFAULT_NAMESPACE, Namespace, Service, ServiceSpec, UpdateOrder, namespace_of,
+};
+use crate::quota;
+use crate::rejection::Rejection;
+use crate::spelling::sanitize_for_display;
+use crate::state::{Change, State, Transaction};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The namespace with this name.
+pub fn find_namespace(state: &State, name: &str) -> Result<Arc<Namespace>, Rejection> {
+    if state.has_namespace(name) {
+        return Ok(state.namespace_or_default(name));
+    }
+    let name = sanitize_for_display(name);
+    Err(Rejection::NotFound(format!("no such namespace: {name}; see `rswarm namespace ls`")))
+}
+
+/// Gives a spec the current defaults of its namespace. Scaling keeps those of `before`, so that it replaces no task.
+pub(crate) fn apply_defaults(state: &State, spec: &mut ServiceSpec, before: Option<&ServiceSpec>) {
+    let defaults = match before.filter(|it| it.mode != spec.mode && differs_only_in_mode(it, spec)) {
+        Some(before) => Some(&before.defaults),
+        None => state.namespace(namespace_of(&spec.name)).map(|it| &it.defaults),
+    };
+    spec.apply_defaults(defaults.cloned().unwrap_or_default());
+}
+
+/// Checks a request's changes against policies, then quotas and hostnames. Returns the changes that make the proposal
+/// stale if a concurrent one invalidates these checks.
+pub(crate) fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, Rejection> {
+    let has_policy = state.cluster().is_some_and(|it| it.settings.policy != AdmissionPolicy::default());
+    if !has_policy && state.namespaces().next().is_none() {
+        return Ok(Vec::new());
+    }
+    // Rotating a secret updates its services, and must work even if they violate a policy.
+    let is_rotation = changes.iter().any(|it| matches!(it, Change::UpdateContent { .. }))
+        && !changes.iter().any(|it| matches!(it, Change::AddRelease(_)));
+    for (spec, before) in changes.iter().filter(|_| !is_rotation).filter_map(|it| submitted_spec(state, it)) {
+        let is_scale_down =
+            |it: &ServiceSpec| spec.mode.replicas() <= it.mode.replicas() && differs_only_in_mode(it, spec);
+        if !before.is_some_and(is_scale_down) {
+            policy::check_spec(state, spec)?;
+        }
+    }
+    let affected = affected_namespaces(state, changes);
+    if affected.is_empty() || state.namespaces().next().is_none() {
+        return Ok(Vec::new());
+    }
+    let (after, mut touched) = (state_after(state, changes)?, BTreeSet::new());
+    let is_creation = |it: &Change| {
+        it.creates_object() || matches!(it, Change::PutCronJob { .. } | Change::SetBackupPolicy { .. })
+    };
+    let is_certificate = |it: &Change| match it {
+        Change::CreateContent(content) => content.is_certificate(),
+        Change::UpdateContent { content, .. } => {
+            after.content(*content).is_some_and(|it| it.is_certificate())
+        }
+        _ => false,
+    };
+    for name in affected {
+        let namespace = find_namespace(&after, name)?;
+        let grows = demand::check(state, &after, &namespace)?;
+        if grows || name != DEFAULT_NAMESPACE && changes.iter().any(is_creation) {
+            touched.insert(name);
+        }
+        // Hostnames are cluster-wide, so all claims are ordered by the one namespace that always exists.
+        if hosts::check(state, &after, changes, &namespace, &|_| Vec::new())?
+            || changes.iter().any(is_certificate)
+        {
+            touched.extend([name, DEFAULT_NAMESPACE]);
+        }
+    }
+    Ok(touched.into_iter().map(|name| touch(state, name)).collect())
+}
+
+/// The change that is stale if the namespace has changed or grown since `state`.
+pub(crate) fn touch(state: &State, name: &str) -> Change {
+    Change::TouchNamespace {
+        name: name.to_owned(),
+        sequence: state.namespace(name).map_or(0, |it| it.sequence),
+    }
+}
+
+/// The rules of the cluster and of its namespace that a spec violates, each worded as `violates …`.
+pub(crate) fn violations(state: &State, spec: &ServiceSpec) -> Vec<String> {
+    let policies = policy::violations(state, spec).into_iter().map(|it| it.message);
+    policies.chain(hosts::violation(state, spec)).collect()
+}
+
+/// Warnings about violations, and about a start-first order for which the quota has no capacity.
+pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
+    let (spec, name) = (service.desired_spec(), service.workload_name());
+    let mut warnings: Vec<String> = violations(state, spec).iter().map(|it| format!("{name} {it}")).collect();
+    if spec.update.order == UpdateOrder::StartFirst
+        && let Some(namespace) = state.namespace(namespace_of(name)).filter(|it| !it.quota.is_empty())
+        && let Some((resource, _)) =
+            quota::exceeded(namespace, demand(state, &namespace.name), Amounts::of_task(&spec.task), true)
+    {
+        warnings.push(format!(
+            "{name} is updated stop-first, because one more task would exceed the {resource} quota of namespace {} by over 25%",
+            namespace.name
+        ));
+    }
+    warnings
+}
+
+fn differs_only_in_mode(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
+    let (mode, spelling) = (before.mode.clone(), before.spelling.clone());
+    ServiceSpec { mode, spelling, ..spec.as_submitted().into_owned() } == *before.as_submitted()
+}
+
+/// The spec that a change stores, with the one that it replaces.
+fn submitted_spec<'a>(
+    state: &'a State,
+    change: &'a Change,
+) -> Option<(&'a ServiceSpec, Option<&'a ServiceSpec>)> {
+    Some(match change {
+        Change::CreateService(service) => (&service.spec, None),
+        Change::UpdateService { service, spec, .. } => (&**spec, state.service(*service).map(|it| &it.spec)),
+        Change::SetPending { service, pending: Some(pending), .. } => {
+            (&pending.spec, state.service(*service).map(|it| it.desired_spec()))
+        }
+        Change::PutCronJob { job, .. } => (&**job, state.cron_job(&job.name).map(|it| &it.job)),
+        _ => return None,
+    })
+}
+
+/// The namespaces to which the changes may add something.
+fn affected_namespaces<'a>(state: &'a State, changes: &'a [Change]) -> BTreeSet<&'a str> {
+    let names = changes.iter().filter_map(|change| match change {
+        Change::CreateNetwork(network) => Some(&network.name),
+        Change::CreateContent(content) => Some(&content.name),
+        Change::UpdateContent { content, .. } => state.content(*content).map(|it| &it.name),
+        Change::SetVolume { name, volume: Some(_), version: 0, .. } => Some(name),
+        Change::SetBackupPolicy { volume, policy: Some(_), version: 0 } => Some(volume),
+        _ => submitted_spec(state, change).map(|(spec, _)| &spec.name),
+    });
+    names.map(|name| namespace_of(name)).collect()
+}
+
+fn state_after(state: &State, changes: &[Change]) -> Result<State, Rejection> {
+    let mut transaction = Transaction::new(state.clone(), state.applied_index() + 1, state.cluster_time());
+    for change in changes {
+        transaction.apply(change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
+    }
+    Ok(transaction.state)
+}

@@ -1,0 +1,212 @@
+//! The rules that a single spec must satisfy: admission policies, and its namespace's bounds on containers.
+
+use super::demand::is_uncountable;
+use crate::images::{DOCKER_HUB, registry_host};
+use crate::model::{
+    AdmissionPolicy, Mount, Namespace, QuotaResource, Resources, ServiceSpec, is_generated_volume_name,
+    local_name, namespace_of,
+};
+use crate::quota::{self, Amounts};
+use crate::rejection::Rejection;
+use crate::spelling::sanitize_for_display;
+use crate::state::State;
+
+const REGISTRIES_MAX: usize = 100;
+const PREFIX_BYTES_MAX: usize = 255;
+
+type Amount = fn(Resources) -> u64;
+const RESOURCES: [(QuotaResource, Amount); 2] =
+    [(QuotaResource::Cpu, |it| it.nano_cpus), (QuotaResource::Memory, |it| it.memory_bytes)];
+
+/// A rule that a spec breaks.
+pub(super) struct Violation {
+    /// `violates RULE of OWNER: FIELD …`
+    pub(super) message: String,
+    is_enforced: bool,
+}
+
+/// Checks that a namespace may use an image's registry. Call this before contacting it.
+pub fn check_image(state: &State, namespace: &str, reference: &str) -> Result<(), Rejection> {
+    let found =
+        policy_violations(state, namespace, |policy| Vec::from_iter(check_registry(policy, reference)));
+    reject("the request", found)
+}
+
+/// Checks the settings of a policy.
+pub(crate) fn validate_policy(policy: &AdmissionPolicy) -> Result<(), Rejection> {
+    if policy.allowed_registries.len() > REGISTRIES_MAX {
+        return Err(Rejection::Invalid(format!(
+            "allow-registry: too many prefixes (maximum {REGISTRIES_MAX})"
+        )));
+    }
+    let is_segment = |(at, text): (usize, &str)| {
+        !text.is_empty()
+            && text
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c) || at == 0 && ":[]".contains(c))
+    };
+    let is_valid = |it: &str| {
+        it.len() <= PREFIX_BYTES_MAX && it.trim_end_matches('/').split('/').enumerate().all(is_segment)
+    };
+    policy.allowed_registries.iter().find(|it| !is_valid(it)).map_or(Ok(()), |prefix| {
+        Err(Rejection::Invalid(format!(
+            "allow-registry: invalid prefix `{}`; use a registry with an optional path, such as ghcr.io/acme",
+            sanitize_for_display(prefix)
+        )))
+    })
+}
+
+pub(super) fn check_spec(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
+    reject(&spec.name, violations(state, spec))
+}
+
+pub(super) fn violations(state: &State, spec: &ServiceSpec) -> Vec<Violation> {
+    let name = namespace_of(&spec.name);
+    let mut all = policy_violations(state, name, |policy| {
+        let mut found = Vec::new();
+        for image in spec.task.containers.iter().map(|it| &it.image) {
+            found.extend(check_registry(policy, image));
+            if policy.requires_digest && !image.contains('@') {
+                let image = sanitize_for_display(image);
+                found.push((
+                    "require-digest",
+                    format!("image {image} has no digest; write it as NAME@sha256:…"),
+                ));
+            }
+        }
+        for (resource, amount) in RESOURCES {
+            if policy.requires_limits && amount(spec.task.resources.limits) == 0 {
+                found.push((
+                    "require-limits",
+                    format!("resources.limits has no {resource}; set --limit-{resource}"),
+                ));
+            }
+        }
+        found
+    });
+    let bounds = state.namespace(name).map(|it| check_bounds(it, spec)).unwrap_or_default();
+    all.extend(bounds.into_iter().map(|(rule, why)| Violation {
+        message: format!("violates {rule} of namespace {name}: {why}"),
+        is_enforced: true,
+    }));
+    all
+}
+
+fn reject(subject: &str, violations: Vec<Violation>) -> Result<(), Rejection> {
+    let lines: Vec<_> =
+        violations.iter().filter(|it| it.is_enforced).map(|it| format!("{subject} {}", it.message)).collect();
+    if lines.is_empty() { Ok(()) } else { Err(Rejection::FailedPrecondition(lines.join("\n"))) }
+}
+
+/// Runs `check`, which returns rules with reasons, for the policies of the cluster and of a namespace.
+fn policy_violations(
+    state: &State,
+    namespace: &str,
+    check: impl Fn(&AdmissionPolicy) -> Vec<(&'static str, String)>,
+) -> Vec<Violation> {
+    let of_cluster = state.cluster().map(|it| (&it.settings.policy, "the", "cluster"));
+    let of_namespace = state.namespace(namespace).map(|it| (&it.policy, "namespace", namespace));
+    let found = of_cluster.into_iter().chain(of_namespace).flat_map(|(policy, kind, owner)| {
+        check(policy).into_iter().map(move |(rule, why)| Violation {
+            message: format!("violates the policy {rule} of {kind} {owner}: {why}"),
+            is_enforced: !policy.only_warns,
+        })
+    });
+    found.collect()
+}
+
+fn check_registry(policy: &AdmissionPolicy, image: &str) -> Option<(&'static str, String)> {
+    let allowed = &policy.allowed_registries;
+    (!allowed.is_empty() && !allowed.iter().any(|prefix| has_prefix(image, prefix))).then(|| {
+        (
+            "allow-registry",
+            format!("image {} is not from {}", sanitize_for_display(image), allowed.join(" or ")),
+        )
+    })
+}
+
+/// Whether the normalized name of an image begins with these whole path segments.
+fn has_prefix(image: &str, prefix: &str) -> bool {
+    let prefix = format!("{}/", prefix.trim_end_matches('/'));
+    let (host, path) = split_registry(image.split('@').next().unwrap_or_default());
+    let (allowed_host, allowed_path) = split_registry(&prefix);
+    let path = path.split(':').next().unwrap_or_default();
+    let library = if host == DOCKER_HUB && !path.contains('/') { "library/" } else { "" };
+    host.eq_ignore_ascii_case(allowed_host)
+        && format!("{library}{path}/").starts_with(allowed_path)
+        && path.split('/').all(|segment| segment != "..")
+}
+
+fn split_registry(name: &str) -> (&str, &str) {
+    let host = registry_host(name);
+    let named = name.split_once('/').filter(|(first, _)| [host, "index.docker.io"].contains(first));
+    (host, named.map_or(name, |(_, path)| path))
+}
+
+/// Checks minimums and maximums, and that quotas can count the spec.
+fn check_bounds(namespace: &Namespace, spec: &ServiceSpec) -> Vec<(String, String)> {
+    let (mut found, cost) = (Vec::new(), Amounts::of_task(&spec.task));
+    for (resource, amount) in RESOURCES {
+        let [limit, min, max] =
+            [spec.task.resources.limits, namespace.container_min, namespace.container_max].map(amount);
+        let flags = format!("--reserve-{resource} or --limit-{resource}");
+        if max > 0 && !(1..=max).contains(&limit) {
+            found.push((
+                format!("max-{resource}"),
+                format!("set --limit-{resource} to at most {}", resource.format(max)),
+            ));
+        }
+        if cost[resource] < min {
+            found.push((
+                format!("min-{resource}"),
+                format!("set {flags} to at least {}", resource.format(min)),
+            ));
+        } else if cost[resource] == 0 && namespace.limit(resource).is_some() {
+            found.push((format!("the {resource} quota"), format!("its use is unbounded; set {flags}")));
+        }
+    }
+    // The runs of a cron job would wait forever.
+    if let Some((resource, limit)) =
+        quota::exceeded(namespace, Amounts::default(), cost, false).filter(|_| spec.mode.is_job())
+    {
+        let why = format!("one task needs {} of {}", resource.format(cost[resource]), resource.format(limit));
+        found.push((format!("the {resource} quota"), why));
+    }
+    let counts_volumes = namespace.limit(QuotaResource::Volumes).is_some();
+    for mount in spec.task.mounts().filter(|_| counts_volumes) {
+        if let Mount::Volume { source, .. } = mount
+            && (is_uncountable(source, spec.mode.is_global()) || is_generated_volume_name(local_name(source)))
+        {
+            let why = format!(
+                "mount {} cannot be counted; use an ordinary, fixed name",
+                sanitize_for_display(source)
+            );
+            found.push(("the volumes quota".into(), why));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_matches_whole_segments_of_the_normalized_name() {
+        for (image, prefix, expected) in [
+            ("nginx:1", "docker.io/library", true),
+            ("index.docker.io/nginx@sha256:aa", "docker.io/library/nginx", true),
+            ("acme/web", "acme", true),
+            ("acme", "acme", false),
+            ("ghcr.io/acme/web:1", "ghcr.io/acme/", true),
+            ("ghcr.io/acme2/web", "ghcr.io/acme", false),
+            ("ghcr.io/acme/../other/web", "ghcr.io/acme", false),
+            ("ghcr.io.test/web", "ghcr.io", false),
+            ("ghcr.io", "ghcr.io", false),
+            ("localhost:5000/web", "localhost:5000", true),
+            ("localhost:5000/web", "localhost", false),
+        ] {
+            assert_eq!(has_prefix(image, prefix), expected, "{image} in {prefix}");
+        }
+    }
+}

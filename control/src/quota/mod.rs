@@ -1,0 +1,143 @@
+//! Enforces quotas on tasks. Admission cannot foresee every task: nodes join, cron jobs start, and updates overlap. So
+//! a new task gets its addresses, and with them access to the scheduler, only once it fits.
+//!
+//! A slot is charged for its largest task. Replacing a slot's task is always possible, so that lowering a quota stops
+//! nothing. Tasks that overlap in a start-first update may exceed the quota by a quarter.
+
+mod amounts;
+
+pub use amounts::Amounts;
+
+use crate::ids::ServiceId;
+use crate::model::{
+    Desired, Mode, Namespace, Observed, PendingReason, QuotaResource, Service, Slot, Task, namespace_of,
+};
+use crate::plan::PlanBuilder;
+use crate::state::State;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+const TASK_RESOURCES: [QuotaResource; 4] =
+    [QuotaResource::Tasks, QuotaResource::Cpu, QuotaResource::Memory, QuotaResource::Gpus];
+
+/// Removes the tasks that must wait from `new`, and records why they wait.
+pub(crate) fn hold_back(builder: &mut PlanBuilder, new: &mut Vec<Arc<Task>>) {
+    let mut held = BTreeSet::new();
+    for name in new.iter().map(|task| namespace_of(&task.service_name)).collect::<BTreeSet<_>>() {
+        let Some(namespace) = with_task_quota(builder.state(), name) else { continue };
+        let Charges { slots: mut used, mut tasks, mut waiting } = Charges::of(builder.state(), name);
+        waiting.sort_by_key(|(task, _)| task.meta.number);
+        // Slots come first, because they also count toward the surge.
+        for surges in [false, true] {
+            for (task, _) in waiting.iter().filter(|(_, overlaps)| *overlaps == surges) {
+                let cost = Amounts::of_task(&task.spec);
+                let Some((resource, limit)) = exceeded(&namespace, used, cost, surges) else {
+                    (used, tasks) = (used.plus(cost), tasks.plus(cost));
+                    continue;
+                };
+                let surge = if surges { ", plus 25% for updates" } else { "" };
+                let (limit, cost) = (resource.format(limit), resource.format(cost[resource]));
+                let note = format!(
+                    "namespace {name} has reached its quota {resource}={limit}{surge}; this task needs {cost}"
+                );
+                builder.record_pending_reason(task, &note, Some(PendingReason::Quota));
+                held.insert(task.id);
+            }
+            used = tasks;
+        }
+    }
+    new.retain(|task| !held.contains(&task.id));
+}
+
+/// Whether a task waits for its namespace's quota.
+pub(crate) fn is_held(task: &Task) -> bool {
+    task.observed == Observed::New
+        && task.is_wanted()
+        && task.status.pending_reason == Some(PendingReason::Quota)
+}
+
+/// Whether a new task of the service can run beside an old one, at the latest once other updates have finished.
+pub(crate) fn allows_overlap(state: &State, service: &Service) -> bool {
+    with_task_quota(state, namespace_of(&service.spec.name)).is_none_or(|namespace| {
+        let used = Charges::of(state, &namespace.name).slots;
+        exceeded(&namespace, used, Amounts::of_task(&service.spec.task), true).is_none()
+    })
+}
+
+/// The first quota that has no capacity for another task, with its limit.
+pub(crate) fn exceeded(
+    namespace: &Namespace,
+    used: Amounts,
+    cost: Amounts,
+    surges: bool,
+) -> Option<(QuotaResource, u64)> {
+    TASK_RESOURCES.into_iter().filter(|it| cost[*it] > 0).find_map(|resource| {
+        let limit = namespace.limit(resource)?;
+        let allowed = limit.saturating_add(if surges { limit / 4 } else { 0 });
+        (used.plus(cost)[resource] > allowed).then_some((resource, limit))
+    })
+}
+
+fn with_task_quota(state: &State, name: &str) -> Option<Arc<Namespace>> {
+    state
+        .namespace(name)
+        .filter(|it| TASK_RESOURCES.iter().any(|resource| it.limit(*resource).is_some()))
+        .cloned()
+}
+
+/// What the tasks of a namespace occupy.
+#[derive(Default)]
+struct Charges {
+    /// The sum over the largest task of each slot.
+    slots: Amounts,
+    /// The same, including tasks that overlap.
+    tasks: Amounts,
+    /// The new tasks that are not charged yet, and whether each would run beside its predecessor.
+    waiting: Vec<(Arc<Task>, bool)>,
+}
+
+impl Charges {
+    fn of(state: &State, namespace: &str) -> Self {
+        let mut slots: BTreeMap<(ServiceId, Slot), Vec<&Arc<Task>>> = BTreeMap::new();
+        for id in state.service_ids() {
+            for task in state.tasks_of(id).take_while(|task| namespace_of(&task.service_name) == namespace) {
+                slots.entry((id, task.slot)).or_default().push(task);
+            }
+        }
+        let mut charges = Self::default();
+        slots.values().for_each(|tasks| charges.add_slot(state, tasks));
+        charges
+    }
+
+    fn add_slot(&mut self, state: &State, tasks: &[&Arc<Task>]) {
+        let admitted = || {
+            tasks.iter().filter(|it| it.node.is_some() || it.observed == Observed::Pending && it.is_wanted())
+        };
+        let active = admitted().filter(|it| it.is_live() && it.is_wanted() && !state.is_lost(it)).count();
+        let (mut largest, mut sum) = (Amounts::default(), Amounts::default());
+        for task in admitted().filter(|it| it.is_live() && (it.is_wanted() || !state.is_lost(it))) {
+            let cost = Amounts::of_task(&task.spec);
+            largest = largest.max(cost);
+            if !state.is_lost(task) && (task.was_ordered_to_run() || active > 1) {
+                sum = sum.plus(cost);
+            }
+        }
+        let last = admitted().max_by_key(|it| it.meta.number);
+        for task in tasks.iter().filter(|it| it.observed == Observed::New && it.is_wanted()) {
+            if active == 0 && last.is_some_and(|last| passes_on_its_share(state, last)) {
+                largest = largest.max(Amounts::of_task(&task.spec));
+            } else {
+                self.waiting.push((Arc::clone(task), active > 0));
+            }
+        }
+        (self.slots, self.tasks) = (self.slots.plus(largest), self.tasks.plus(sum.max(largest)));
+    }
+}
+
+/// Whether a task's successor replaces it, as opposed to reopening a slot that was given up.
+fn passes_on_its_share(state: &State, last: &Task) -> bool {
+    let is_replica =
+        state.service(last.service).is_some_and(|it| matches!(it.spec.mode, Mode::Replicated { .. }));
+    let was_stopped = matches!(last.observed, Observed::Shutdown | Observed::Orphaned);
+    last.is_live() || last.desired != Desired::Remove && (is_replica || !was_stopped)
+}

@@ -1,0 +1,44 @@
+//! Changes to namespaces.
+
+use super::Transaction;
+use crate::model::Namespace;
+use crate::state::{StaleProposal, stale_error};
+use std::sync::Arc;
+
+impl Transaction {
+    pub(super) fn touch_namespace(&mut self, name: &str, sequence: u64) -> Result<(), StaleProposal> {
+        let old = self.state.namespace_or_default(name);
+        if !self.state.has_namespace(name) || old.sequence != sequence && old.sequence != self.index {
+            return stale_error("the namespace has changed");
+        }
+        self.state
+            .namespaces
+            .insert(name.to_owned(), Arc::new(Namespace { sequence: self.index, ..Namespace::clone(&old) }));
+        Ok(())
+    }
+
+    pub(super) fn set_namespace(
+        &mut self,
+        name: &str,
+        version: u64,
+        namespace: Option<&Namespace>,
+    ) -> Result<(), StaleProposal> {
+        let existing = self.state.namespaces.get(name).map_or(0, |existing| existing.version);
+        // An earlier change in this proposal may have set the version to the log index, which the proposer cannot know.
+        if existing != version && existing != self.index {
+            return stale_error("the namespace has changed");
+        }
+        let Some(namespace) = namespace else {
+            self.state.namespaces.remove(name);
+            return Ok(());
+        };
+        let namespace = Namespace {
+            name: name.to_owned(),
+            version: self.index,
+            sequence: self.index,
+            ..namespace.clone()
+        };
+        self.state.namespaces.insert(name.to_owned(), Arc::new(namespace));
+        Ok(())
+    }
+}

@@ -1,0 +1,23 @@
+//! Queries about namespaces.
+
+use super::State;
+use crate::model::{DEFAULT_NAMESPACE, Namespace};
+use std::sync::Arc;
+
+impl State {
+    /// The record of the namespace with this name.
+    pub fn namespace(&self, name: &str) -> Option<&Arc<Namespace>> {
+        self.namespaces.get(name)
+    }
+
+    /// Whether a namespace exists.
+    pub fn has_namespace(&self, name: &str) -> bool {
+        name == DEFAULT_NAMESPACE || self.namespaces.contains_key(name)
+    }
+
+    /// The record of a namespace, or one without any settings.
+    pub fn namespace_or_default(&self, name: &str) -> Arc<Namespace> {
+        let empty = || Arc::new(Namespace { name: name.to_owned(), ..Namespace::default() });
+        self.namespace(name).cloned().unwrap_or_else(empty)
+    }
+}

@@ -1,0 +1,94 @@
+//! Which namespace may serve a hostname.
+
+use super::*;
+use rswarm_control::admission::RequestResult;
+
+pub(super) fn port(published: u16) -> PortSpec {
+    let (protocol, mode) = (Protocol::Tcp, PortMode::Ingress);
+    PortSpec { published: Some(published), target: 80, protocol, mode, proxy_protocol: false, host_ip: None }
+}
+
+pub(super) fn secret(world: &mut World, name: &str, text: &str, labels: Labels) -> Request {
+    let added = world.submit(&Request::AddPayload(RedactedBytes(format!("{text}\n").as_bytes().into())));
+    let Ok(RequestResult::Payload(payload)) = added else { panic!("{added:?}") };
+    Request::CreateContent(ContentSpec {
+        kind: ContentKind::Secret,
+        name: name.into(),
+        labels,
+        payload,
+        template: false,
+    })
+}
+
+/// Creates an object with a certificate (`cert HOST`), a port, a Traefik label or a route.
+fn claim(world: &mut World, name: &str, text: &str) -> Outcome {
+    let mut spec = spec(name, 0, "demo");
+    let request = if let Some(host) = text.strip_prefix("cert ") {
+        secret(world, name, host, [(CERTIFICATE_LABEL.into(), String::new())].into())
+    } else {
+        match (text.parse(), text.split_once('=')) {
+            (Ok(number), _) => spec.endpoint.ports.push(port(number)),
+            (_, Some((label, value))) => spec.labels.extend([(format!("traefik.{label}"), value.into())]),
+            _ => spec.endpoint.http.push(text.parse().expect("a route")),
+        }
+        Request::CreateService { spec, networks: vec![] }
+    };
+    let (changes, _) = admit(&world.state, &request, world.now).map_err(|it| it.to_string())?;
+    let names = |bytes: &[u8]| vec![String::from_utf8_lossy(bytes).trim().to_owned()];
+    namespaces::check_certificates(&world.state, &changes, &names).map_err(|it| it.to_string())?;
+    submit(world, &request)
+}
+
+/// Ways to get the requests or the certificate for `www.blog.test`.
+const CLAIMS: [&str; 13] = [
+    "WWW.blog.test/admin",
+    "*.blog.test",
+    "443",
+    "cert www.blog.test",
+    "cert *.blog.test",
+    "http.routers.a.rule=Host(`a.shop.test`) || Host(`www.blog.test`)",
+    "http.routers.a.rule=Host(`a.shop.test`) || PathPrefix(`/`)",
+    "http.routers.a.rule=!Host(`a.shop.test`)",
+    "http.routers.a.rule=Host(`a.shop.test`",
+    "HTTP.Routers.a.Rule=HostRegexp(`.+`)",
+    "http.routers.a.tls.domains[0].main=www.blog.test",
+    "tcp.routers.a.rule=HostSNI(`www.blog.test`)",
+    "tcp.routers.a.rule=HostSNI(`*`)",
+];
+
+#[test]
+fn the_hosts_quota_covers_routes_labels_and_certificates() -> Outcome {
+    let world = &mut cluster(&[]);
+    configure(world, |it| it.hosts = ["*.shop.test".to_owned()].into());
+    for text in CLAIMS.into_iter().chain(["*", "myshop.test", "shop.test"]) {
+        assert_rejected(claim(world, "shop/web", text), "hosts quota");
+    }
+    claim(world, "shop/web", "a.b.shop.test")?;
+    assert_rejected(claim(world, "shop/twin", "a.b.shop.test"), "already serves");
+    claim(world, "shop/cert", "cert *.shop.test")?;
+    configure(world, |it| it.hosts = ["other.test".to_owned()].into());
+    assert_problem(world, "violates the hosts quota");
+    scale(world, 1)
+}
+
+#[test]
+fn no_namespace_takes_over_the_host_of_another() -> Outcome {
+    let world = &mut cluster(&[]);
+    claim(world, "shared", "cert *.blog.test")?;
+    claim(world, "redirect", "http.routers.a.rule=HostRegexp(`.*`)")?;
+    claim(world, "blog/web", "www.blog.test")?;
+    for text in CLAIMS {
+        assert_rejected(claim(world, "shop/web", text), "may not claim");
+        if text != "cert *.blog.test" {
+            assert_rejected(claim(world, "web", text), "may not claim");
+        }
+    }
+    let mut redirect = world.state.service_by_name("redirect").expect("it exists").spec.clone();
+    redirect.labels.insert("traefik.http.routers.a.priority".into(), "999".into());
+    assert_rejected(submit(world, &update(redirect)), "may not claim");
+    claim(world, "shop/cert", "cert shop.test")?;
+    assert_rejected(claim(world, "blog/other", "shop.test"), "overlaps");
+    claim(world, "blog/api", "www.blog.test/api")?;
+    configure(world, |it| it.hosts = ["www.blog.test".to_owned()].into());
+    claim(world, "shop/web", "www.blog.test/shop")
+}

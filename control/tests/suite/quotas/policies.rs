@@ -1,0 +1,62 @@
+//! Defaults and admission policies.
+
+use super::*;
+
+#[test]
+fn defaults_reach_tasks_at_the_next_update_and_stay_out_of_the_spec() -> Outcome {
+    let world = &mut cluster(&[]);
+    create(world, web(1, |_| ()))?;
+    let submitted = service(world).spec.task.clone();
+    configure(world, |it| {
+        it.policy.requires_limits = true;
+        it.defaults.limits = Resources { nano_cpus: 500_000_000, memory_bytes: 64 * MIB };
+        it.defaults.constraints = vec!["node.hostname==n1".parse().expect("a constraint")];
+        it.defaults.timezone = "Asia/Tokyo".into();
+    });
+    let settings = |world: &World| {
+        let specs = world.running().into_keys().filter_map(|id| Some(&world.state.task(id)?.spec));
+        Vec::from_iter(specs.map(|it| {
+            (
+                it.resources.limits.memory_bytes / MIB,
+                it.placement.constraints.len(),
+                it.containers[0].env.len(),
+            )
+        }))
+    };
+    submit(world, &update(web(1, |_| ())))?;
+    configure(world, |it| it.defaults.limits.memory_bytes = 32 * MIB);
+    submit(world, &update(web(2, |_| ())))?;
+    assert_eq!(settings(world), [(64, 1, 1); 2], "scaling keeps the defaults");
+    let echoed = update(service(world).spec.clone());
+    submit(world, &echoed)?;
+    assert_eq!(settings(world), [(32, 1, 1); 2]);
+    assert_eq!(service(world).spec.as_submitted().task, submitted);
+    submit(world, &update(web(2, |task| task.resources.reservations.memory_bytes = 48 * MIB)))?;
+    assert_eq!(settings(world), [(48, 1, 1); 2]);
+    Ok(())
+}
+
+#[test]
+fn a_violating_service_keeps_running_and_can_only_shrink() -> Outcome {
+    type Enable = fn(&mut Namespace);
+    let rules: [(&str, Enable); 5] = [
+        ("policy allow-registry", |it| it.policy.allowed_registries = vec!["registry.test".into()]),
+        ("policy require-digest", |it| it.policy.requires_digest = true),
+        ("policy require-limits", |it| it.policy.requires_limits = true),
+        ("min-memory", |it| it.container_min.memory_bytes = 8 * MIB),
+        ("max-cpu", |it| it.container_max.nano_cpus = 1_000_000_000),
+    ];
+    for (rule, enable) in rules {
+        let world = &mut cluster(&[]);
+        create(world, web(2, |task| task.containers[0].image_digest = Some(format!("sha256:{:064}", 0))))?;
+        configure(world, enable);
+        assert_problem(world, rule);
+        assert_rejected(scale(world, 3), rule);
+        assert_rejected(create_cron(world), rule);
+        scale(world, 1)?;
+        configure(world, |it| it.policy.only_warns = true);
+        assert_eq!(scale(world, 3).is_ok(), rule.starts_with("policy"));
+        assert!(service_warnings(&world.state, service(world).id).concat().contains(rule));
+    }
+    Ok(())
+}

@@ -1,0 +1,137 @@
+//! Handles requests about namespaces, their usage, and the cluster's admission policies.
+
+use super::control::{Control, rejected, request_id};
+use super::fan_out;
+use crate::agent::add_usage;
+use crate::rpc::Reply;
+use rswarm_control::admission::Request as AdmissionRequest;
+use rswarm_control::model::{
+    AdmissionPolicy, DEFAULT_NAMESPACE, Namespace, NodeStatus, QuotaResource, Settings,
+};
+use rswarm_control::namespaces::{NamespaceAction, demand, find_namespace};
+use rswarm_control::problems::rule_warnings;
+use rswarm_control::state::State;
+use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::change_namespace_request::Action;
+use std::collections::BTreeSet;
+use tonic::{Request, Response, Status};
+
+/// How long nodes keep their samples.
+const PERIOD_SECONDS_MAX: u32 = 24 * 3600;
+/// Samples may be missing for this long before that is reported: one sampling interval.
+const GAP_SECONDS_MIN: u64 = 10;
+
+#[tonic::async_trait]
+impl pb::namespaces_server::Namespaces for Control {
+    async fn list_namespaces(
+        &self,
+        request: Request<pb::ListNamespacesRequest>,
+    ) -> Reply<pb::ListNamespacesResponse> {
+        let view = self.read_state(&request).await?;
+        let mut names: BTreeSet<&str> = request.get_ref().namespaces.iter().map(String::as_str).collect();
+        for name in &names {
+            self.caller().require(rswarm_control::access::Action::ReadObjects, name).map_err(rejected)?;
+        }
+        // The call's scope does not matter here: the list shows which namespaces the caller can select.
+        let state = self.cluster()?.unrestricted().state();
+        if names.is_empty() {
+            names.extend(state.namespaces().map(|it| it.name.as_str()).chain([DEFAULT_NAMESPACE]));
+            names.retain(|name| self.caller().role_in(name).is_some());
+        }
+        let response = pb::ListNamespacesResponse {
+            namespaces: names.into_iter().map(|name| status(&state, name)).collect::<Result<_, _>>()?,
+            cluster_policy: state.cluster().map(|it| (&it.settings.policy).into()),
+            cluster_version: state.cluster().map_or(0, |it| it.meta.version),
+        };
+        view.respond(response)
+    }
+
+    async fn change_namespace(
+        &self,
+        request: Request<pb::ChangeNamespaceRequest>,
+    ) -> Reply<pb::ChangeNamespaceResponse> {
+        let id = request_id(&request)?;
+        let parse = |wire: pb::Namespace| Namespace::try_from(wire).map(Box::new).map_err(invalid);
+        let (name, action) = match request.into_inner().action.ok_or_else(|| invalid("action: is missing"))? {
+            Action::Create(wire) => (wire.name.clone(), NamespaceAction::Create(parse(wire)?)),
+            Action::Update(wire) => (wire.name.clone(), NamespaceAction::Update(parse(wire)?)),
+            Action::Remove(name) => (name, NamespaceAction::Remove),
+        };
+        self.admit(id, AdmissionRequest::ChangeNamespace { name: name.clone(), action }).await?;
+        let warnings = rule_warnings(&self.cluster()?.unrestricted().state(), Some(&name));
+        Ok(Response::new(pb::ChangeNamespaceResponse { warnings }))
+    }
+
+    async fn set_cluster_policy(
+        &self,
+        request: Request<pb::SetClusterPolicyRequest>,
+    ) -> Reply<pb::ChangeNamespaceResponse> {
+        let id = request_id(&request)?;
+        let pb::SetClusterPolicyRequest { policy, cluster_version } = request.into_inner();
+        let policy = AdmissionPolicy::try_from(policy.unwrap_or_default()).map_err(invalid)?;
+        let state = self.cluster()?.unrestricted().read_linearizable().await?;
+        let settings =
+            Settings { policy, ..state.cluster().map(|it| it.settings.clone()).unwrap_or_default() };
+        self.admit(id, AdmissionRequest::UpdateSettings { version: Some(cluster_version), settings }).await?;
+        let warnings = rule_warnings(&self.cluster()?.unrestricted().state(), None);
+        Ok(Response::new(pb::ChangeNamespaceResponse { warnings }))
+    }
+
+    async fn get_namespace_usage(
+        &self,
+        request: Request<pb::NamespaceUsageRequest>,
+    ) -> Reply<pb::NamespaceUsageResponse> {
+        let seconds = request.get_ref().period_seconds.max(1);
+        if seconds > PERIOD_SECONDS_MAX {
+            return Err(invalid(
+                "nodes keep usage for 24h; for longer periods, use the rswarm_namespace_* metrics",
+            ));
+        }
+        let view = self.read_state(&request).await?;
+        let nodes = view.state.nodes().filter(|it| it.status != NodeStatus::Left).cloned();
+        let (down, nodes): (Vec<_>, Vec<_>) = nodes.partition(|it| it.status == NodeStatus::Down);
+        let gaps = down.iter().map(|it| format!("node {}: it is down", it.hostname)).collect();
+        let mut response = pb::NamespaceUsageResponse { gaps, ..Default::default() };
+        let query = pb::UseRequest { namespace_seconds: seconds, files: true, ..Default::default() };
+        let reports =
+            fan_out::call_each(&self.dialer()?, nodes, |mut agent| async move { agent.r#use(query).await })
+                .await;
+        for (node, report) in reports {
+            if let Err(gap) = report.and_then(|report| add_report(&mut response, report, seconds)) {
+                response.gaps.push(format!("node {}: {gap}", node.hostname));
+            }
+        }
+        response.namespaces.retain(|name, _| self.caller().role_in(name).is_some());
+        response.volume_bytes.retain(|name, _| self.caller().role_in(name).is_some());
+        view.respond(response)
+    }
+}
+
+fn status(state: &State, name: &str) -> Result<pb::NamespaceStatus, Status> {
+    let (namespace, used) = (find_namespace(state, name).map_err(rejected)?, demand(state, name));
+    let counted = QuotaResource::ALL.iter().filter(|it| **it != QuotaResource::VolumeBytes);
+    let used = counted.map(|it| (it.to_string(), used[*it])).collect();
+    Ok(pb::NamespaceStatus { namespace: Some((&*namespace).into()), used })
+}
+
+/// Adds a node's measurements. The error describes those that are missing.
+fn add_report(sum: &mut pb::NamespaceUsageResponse, report: pb::NodeUse, seconds: u32) -> Result<(), String> {
+    let period = report.namespaces.ok_or("its version does not measure namespaces")?;
+    add_usage(&mut sum.namespaces, &period.namespaces, 1.0);
+    for (name, bytes) in report.volumes.iter().flat_map(|it| &it.bytes) {
+        let total = sum.volume_bytes.entry(name.clone()).or_default();
+        *total = total.saturating_add(*bytes);
+    }
+    match u64::from(seconds).saturating_sub(period.sampled_ms / 1000) {
+        _ if period.sampled_ms == 0 => Err("it has no samples yet".into()),
+        missing if missing > GAP_SECONDS_MIN => {
+            Err(format!("it has no samples for {missing} of {seconds} seconds"))
+        }
+        _ if report.volumes.is_none() => Err("it is still measuring its volumes".into()),
+        _ => Ok(()),
+    }
+}
+
+fn invalid(error: impl ToString) -> Status {
+    Status::invalid_argument(error.to_string())
+}
