@@ -2,14 +2,17 @@
 
 mod egress_target;
 mod file;
+mod group_socket;
 
 pub use egress_target::EgressTarget;
 pub use file::{ConfigKey, Otlp, Registry, documented_tables};
+pub use group_socket::GroupSocket;
 
 use anyhow::{Context, Result};
 use file::File;
 use rswarm_containers::cdi;
 use rswarm_containers::executor::UserIds;
+use rswarm_control::accounts::parse_api_addr;
 use rswarm_control::disk::Thresholds;
 use rswarm_control::model::{GenericResources, Labels, parse_node_resources};
 use std::collections::BTreeMap;
@@ -91,6 +94,12 @@ pub struct Config {
     pub shared_paths: Vec<PathBuf>,
     /// The listener for remote Docker clients, if enabled.
     pub docker_port: Option<DockerPort>,
+    /// Overrides the cluster's address for users and API tokens. [`parse_api_addr`] accepts it.
+    pub api_addr: Option<String>,
+    /// The file to which a manager appends the audit log.
+    pub audit_file: Option<PathBuf>,
+    /// A second socket with a lesser role.
+    pub group_socket: Option<GroupSocket>,
     /// Registries that are used without TLS, as "host:port".
     pub insecure_registries: Vec<String>,
     /// The labels that constraints read as `engine.labels.KEY`.
@@ -127,6 +136,8 @@ impl Config {
         let path = flags.config.display().to_string();
         let unusable = || format!("invalid configuration file {path}");
         let docker_port = docker_port(&file).with_context(unusable)?;
+        parse_api_addr(file.api_addr.as_deref().unwrap_or_default(), Ipv4Addr::UNSPECIFIED.into())
+            .with_context(unusable)?;
         let socket_dir = socket.as_deref().and_then(Path::parent).map(Path::to_path_buf);
         let run_dir = flags.run_dir.or(file.run_dir).or(socket_dir).unwrap_or_else(|| "/run/rswarm".into());
         let socket = socket.unwrap_or_else(|| run_dir.join("rswarm.sock"));
@@ -157,6 +168,9 @@ impl Config {
                 .unwrap_or_else(|| cdi::DEFAULT_SPEC_DIRS.map(PathBuf::from).to_vec()),
             shared_paths: absolute_paths(file.shared_paths.unwrap_or_default()).with_context(unusable)?,
             docker_port,
+            api_addr: file.api_addr,
+            group_socket: file.group_socket.map(GroupSocket::new).transpose().with_context(unusable)?,
+            audit_file: file.audit_file,
             insecure_registries: file.insecure_registries,
             labels: labels(&file.labels).with_context(unusable)?,
             generic_resources: parse_node_resources(&file.generic_resources).with_context(unusable)?,

@@ -1,11 +1,13 @@
 //! Messages on the wire and on disk: the generated types and services, and all conversions between them and
 //! the model of `rswarm-control`. Values are validated here, once.
 
+pub mod access_token;
 pub mod backup;
 pub mod build_commit;
 pub mod convert;
 pub mod errors;
 pub mod headers;
+pub mod names;
 pub mod request_level;
 pub mod secret;
 pub mod store;

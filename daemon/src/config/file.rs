@@ -18,8 +18,13 @@ pub struct ConfigKey {
 }
 
 /// The tables of the file, each with its header and its keys. The top level has no header.
-pub fn documented_tables() -> [(Option<&'static str>, Vec<ConfigKey>); 3] {
-    [(None, File::keys()), (Some("[registry.\"HOST\"]"), Registry::keys()), (Some("[otlp]"), Otlp::keys())]
+pub fn documented_tables() -> [(Option<&'static str>, Vec<ConfigKey>); 4] {
+    [
+        (None, File::keys()),
+        (Some("[registry.\"HOST\"]"), Registry::keys()),
+        (Some("[otlp]"), Otlp::keys()),
+        (Some("[group-socket]"), GroupSocketTable::keys()),
+    ]
 }
 
 /// Declares a table. The text after `=` only describes a key's default, which `Config::new` applies.
@@ -103,6 +108,13 @@ table! {
         metrics_addr: Option<SocketAddr> = "none",
         /// The OpenTelemetry collector to export metrics, events and rollouts to, in the table `[otlp]`.
         otlp: Option<Otlp> = "nothing is exported",
+        /// Address on which this node serves users and API tokens over TLS while it is a manager, as `IP:PORT`,
+        /// `:PORT` for the node's own listen address, or `none`. It overrides `rswarm update --api-addr`.
+        api_addr: Option<String> = "the cluster's setting",
+        /// Path of a file to which this node appends the audit log while it is a manager, one JSON object per line.
+        audit_file: Option<PathBuf> = "none",
+        /// A second socket, which gives a Unix group a lesser role, in the table `[group-socket]`.
+        group_socket: Option<GroupSocketTable> = "none",
         /// Address to serve the Docker API on over mutual TLS, as `IP:PORT`. Its clients have full access. Requires
         /// `docker-tls-ca`, `docker-tls-cert` and `docker-tls-key`.
         docker_addr: Option<SocketAddr> = "none",
@@ -142,6 +154,20 @@ table! {
     }
 }
 
+table! {
+    /// A socket for a Unix group: `[group-socket]`.
+    pub(super) struct GroupSocketTable {
+        /// Name or ID of the Unix group that may connect. The daemon does not start if the name is unknown.
+        group: String = "none; the table requires this key",
+        /// Absolute path of the socket. Clients select it with `--socket` or `RSWARM_SOCKET`.
+        path: Option<PathBuf> = r#"`"/run/rswarm-group.sock"`"#,
+        /// Role of the socket's clients: `viewer`, `operator`, `editor` or `admin`.
+        role: Option<String> = r#"`"viewer"`"#,
+        /// Namespace in which they have that role, or `*` for all.
+        namespace: Option<String> = r#"`"*"`"#,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -156,7 +182,11 @@ mod tests {
             format!("{:?}", Config::new(Flags { config: path, ..Flags::default() }, None).expect(text))
         };
         for (header, keys) in documented_tables() {
-            let required = if header == Some("[otlp]") { "endpoint = \"http://collector\"" } else { "" };
+            let required = match header {
+                Some("[otlp]") => "endpoint = \"http://collector\"",
+                Some("[group-socket]") => "group = \"staff\"",
+                _ => "",
+            };
             let without = format!("{}\n{required}\n", header.unwrap_or_default());
             let values = keys.iter().filter(|key| key.default.starts_with('`'));
             let lines: Vec<_> =

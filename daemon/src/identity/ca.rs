@@ -15,7 +15,7 @@ use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate};
 /// The lifetime of a root certificate.
 const ROOT_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
 /// How far certificates are back-dated, in case clocks disagree.
-const BACKDATE: Duration = Duration::from_secs(3600);
+pub const BACKDATE: Duration = Duration::from_secs(3600);
 
 /// A root certificate with its key, both in PEM.
 pub struct RootCa {
@@ -60,11 +60,16 @@ impl RootCa {
         now: SystemTime,
         lifetime: Duration,
     ) -> Result<String> {
+        self.issue(csr_pem, leaf_params(node, cluster, now, lifetime)?)
+    }
+
+    /// Issues a certificate with these contents for the public key in a CSR.
+    pub fn issue(&self, csr_pem: &str, params: CertificateParams) -> Result<String> {
         let issuer = self.issuer()?;
         let mut csr = CertificateSigningRequestParams::from_pem(csr_pem)
             .context("cannot parse the certificate signing request")?;
-        csr.params = leaf_params(node, cluster, now, lifetime)?;
-        Ok(csr.signed_by(&issuer).context("cannot sign the node's certificate")?.pem())
+        csr.params = params;
+        Ok(csr.signed_by(&issuer).context("cannot sign the certificate")?.pem())
     }
 
     fn issuer(&self) -> Result<Issuer<'static, KeyPair>> {

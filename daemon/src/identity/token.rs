@@ -3,7 +3,7 @@
 //! The digest lets a joining node detect a wrong cluster before it sends the secret. There is a secret for
 //! workers and one for managers.
 
-use ring::digest::{SHA256, digest as hash};
+pub use rswarm_proto::access_token::ca_hash as digest;
 use rswarm_proto::secret::encode_base36;
 use std::fmt;
 use std::str::FromStr;
@@ -28,11 +28,6 @@ impl JoinToken {
     pub fn new(root_der: &[u8], secret: &str) -> Self {
         Self { digest: digest(root_der), secret: secret.to_owned() }
     }
-}
-
-/// The digest of a root certificate in join tokens.
-pub fn digest(root_der: &[u8]) -> String {
-    encode_base36(hash(&SHA256, root_der).as_ref(), DIGEST_CHARS)
 }
 
 /// A new secret of 128 random bits.

@@ -32,6 +32,7 @@ pub(super) struct Conditions(Mutex<Findings>);
 struct Findings {
     by_source: BTreeMap<&'static str, Vec<NodeCondition>>,
     routes: Vec<Subnet>,
+    unlock_key_id: String,
 }
 
 impl Member {
@@ -41,8 +42,14 @@ impl Member {
     }
 
     /// Replaces the conditions of one source.
-    pub(super) fn set_conditions(&self, source: &'static str, conditions: Vec<NodeCondition>) {
+    pub(crate) fn set_conditions(&self, source: &'static str, conditions: Vec<NodeCondition>) {
         publish(self, source, conditions);
+    }
+
+    /// Reports the fingerprint of the unlock key that protects this node's disk.
+    pub(super) fn report_lock(&self, unlock_key_id: String) {
+        self.conditions.findings().unlock_key_id = unlock_key_id;
+        send(self);
     }
 
     /// The networks that overlap the routes of this machine.
@@ -91,6 +98,14 @@ impl Member {
 }
 
 impl Conditions {
+    pub(super) fn new(unlock_key_id: String) -> Self {
+        Self(Mutex::new(Findings { unlock_key_id, ..Findings::default() }))
+    }
+
+    pub(super) fn unlock_key_id(&self) -> String {
+        self.findings().unlock_key_id.clone()
+    }
+
     fn findings(&self) -> MutexGuard<'_, Findings> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -229,6 +244,7 @@ fn send(member: &Member) {
     // The lock is held until the report is queued, so that an older report cannot overtake a newer one.
     let findings = member.conditions.findings();
     member.agent().report_host(pb::HostReport {
+        unlock_key_id: findings.unlock_key_id.clone(),
         routes: findings.routes.iter().map(Into::into).collect(),
         conditions: findings.by_source.values().flatten().map(Into::into).collect(),
     });

@@ -1,0 +1,101 @@
+//! The requests about accounts, and the permissions that they need.
+
+use super::{AccessUpdate, Login, token_name};
+use crate::access::{Action, Caller};
+use crate::model::{ALL_NAMESPACES, AccountKind, Grant, HashedToken, Identity, IdentityKind};
+use crate::rejection::Rejection;
+use crate::state::State;
+use crate::time::WallTime;
+
+/// A request about accounts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AccountAction {
+    /// What to do.
+    pub operation: Box<AccountOperation>,
+    /// Who requests it.
+    pub actor: Box<Identity>,
+    /// The leader's time.
+    pub now: WallTime,
+    /// Whether the cluster may lose its last admin.
+    pub force: bool,
+}
+
+/// What an [`AccountAction`] does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
+pub enum AccountOperation {
+    AddUser { name: String, grant: Option<Grant>, token: HashedToken },
+    ResetUser { name: String, token: HashedToken },
+    SetDisabled { name: String, disabled: bool },
+    RemoveUser { name: String },
+    Grant { kind: AccountKind, name: String, grant: Grant },
+    Revoke { kind: AccountKind, name: String, grant: Grant },
+    CreateToken { name: String, grant: Grant, token: HashedToken },
+    RemoveToken { name: String, namespace: String },
+    LogIn(Login),
+    LogOut,
+    UpdateSettings(AccessUpdate),
+}
+
+impl AccountAction {
+    /// An action without `force`.
+    pub fn new(operation: AccountOperation, actor: &Identity, now: WallTime) -> Self {
+        Self { operation: Box::new(operation), actor: Box::new(actor.clone()), now, force: false }
+    }
+
+    /// The action, namespace, object and detail of the audit record.
+    pub fn describe(&self) -> (&'static str, String, String, String) {
+        use AccountOperation as Op;
+        let owner = |namespace: &str| if namespace == ALL_NAMESPACES { "" } else { namespace }.to_owned();
+        let plain = |action, name: &str| (action, String::new(), name.to_owned(), String::new());
+        let with = |action, object: String, grant: &Grant| {
+            let logs = if grant.excludes_logs { ", without logs" } else { "" };
+            (action, owner(&grant.namespace), object, format!("{} in {}{logs}", grant.role, grant.namespace))
+        };
+        match &*self.operation {
+            Op::AddUser { name, grant: Some(grant), .. } => with("user.add", name.clone(), grant),
+            Op::AddUser { name, grant: None, .. } => plain("user.add", name),
+            Op::ResetUser { name, .. } => plain("user.reset", name),
+            Op::SetDisabled { name, disabled: true } => plain("user.disable", name),
+            Op::SetDisabled { name, disabled: false } => plain("user.enable", name),
+            Op::RemoveUser { name } => plain("user.remove", name),
+            Op::Grant { kind, name, grant } => with("role.grant", kind.key(name), grant),
+            Op::Revoke { kind, name, grant } => with("role.revoke", kind.key(name), grant),
+            Op::CreateToken { name, grant, .. } => {
+                with("token.create", token_name(&grant.namespace, name), grant)
+            }
+            Op::RemoveToken { name, namespace } => {
+                ("token.remove", owner(namespace), name.clone(), String::new())
+            }
+            Op::LogIn(login) => plain("auth.login", &login.user),
+            Op::LogOut => plain("auth.logout", &self.actor.name),
+            Op::UpdateSettings(update) => ("cluster.update", String::new(), String::new(), update.summary()),
+        }
+    }
+}
+
+/// Checks that the caller may take the action. Only a namespace's admins hand out its roles, so nobody can give more
+/// than they have.
+pub fn authorize(_: &State, caller: &Caller, action: &AccountAction) -> Result<(), Rejection> {
+    use AccountOperation as Op;
+    if action.force && caller.identity.kind != IdentityKind::Socket {
+        return Err(Rejection::Denied("--force works only through a manager's socket".into()));
+    }
+    match &*action.operation {
+        Op::LogOut if *action.actor == caller.identity => Ok(()),
+        // The leader submits a login on its own behalf.
+        Op::LogIn(_)
+        | Op::LogOut
+        | Op::AddUser { .. }
+        | Op::ResetUser { .. }
+        | Op::SetDisabled { .. }
+        | Op::RemoveUser { .. } => caller.require(Action::ManageUsers, ALL_NAMESPACES),
+        Op::Grant { grant, .. } | Op::Revoke { grant, .. } => {
+            caller.require(Action::ManageGrants, &grant.namespace)
+        }
+        Op::CreateToken { grant: Grant { namespace, .. }, .. } | Op::RemoveToken { namespace, .. } => {
+            caller.require(Action::ManageTokens, namespace)
+        }
+        Op::UpdateSettings(_) => caller.require(Action::ManageSettings, ALL_NAMESPACES),
+    }
+}

@@ -1,0 +1,111 @@
+//! The access settings, and what each manager's listener has made of them.
+
+use super::super::control::Control;
+use crate::authentication::{certificates, token_uses};
+use crate::rpc::Reply;
+use crate::rpc::dial::{Dialer, Purpose};
+use crate::{api_listener, oidc};
+use rswarm_control::accounts::{AccessUpdate, AccountOperation};
+use rswarm_control::model::{Node, Role, SecretString};
+use rswarm_control::state::{RequestId, State};
+use rswarm_proto::v1 as pb;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tonic::{Request, Response, Status};
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What one manager knows about remote clients.
+pub(super) struct ManagerReport {
+    pub status: pb::ListenerStatus,
+    /// The last use by token ID; `None` if the manager did not respond.
+    pub token_uses: Option<BTreeMap<u64, u64>>,
+}
+
+#[tonic::async_trait]
+impl pb::api_listener_server::ApiListener for Control {
+    async fn get_listener_report(
+        &self,
+        request: Request<pb::GetListenerReportRequest>,
+    ) -> Reply<pb::ListenerReport> {
+        let index = request.get_ref().index;
+        self.manager()?.cluster().view().wait_for_index(index).await;
+        let status = Some(api_listener::status_at(index).await);
+        let uses = token_uses::last_uses()
+            .into_iter()
+            .map(|(id, at_ms)| pb::listener_report::TokenUse { id, at_ms });
+        Ok(Response::new(pb::ListenerReport { status, token_uses: uses.collect() }))
+    }
+}
+
+impl Control {
+    /// The report of each manager, once it has applied `state`.
+    pub(super) async fn listener_reports(&self, state: &State) -> Result<Vec<ManagerReport>, Status> {
+        let (dialer, managers) = (self.dialer()?, state.nodes().filter(|node| node.role == Role::Manager));
+        let pending: Vec<_> =
+            managers.map(|node| request_report(&dialer, node, state.applied_index())).collect();
+        Ok(futures_util::future::join_all(pending).await)
+    }
+
+    pub(super) async fn access_settings(
+        &self,
+        state: &State,
+        warnings: Vec<String>,
+    ) -> Reply<pb::AccessSettingsResponse> {
+        let mut settings = pb::AccessSettings::from(&certificates::cluster_of(state)?.settings.access);
+        if let Some(oidc) = settings.oidc.as_mut().filter(|oidc| !oidc.client_secret.is_empty()) {
+            oidc.client_secret = "***".into();
+        }
+        let listeners = self.listener_reports(state).await?.into_iter().map(|report| report.status).collect();
+        let ca_hash = certificates::ca_hash(state)?;
+        Ok(Response::new(pb::AccessSettingsResponse {
+            settings: Some(settings),
+            listeners,
+            ca_hash,
+            warnings,
+        }))
+    }
+
+    pub(super) async fn change_access_settings(
+        &self,
+        id: Option<RequestId>,
+        request: pb::UpdateAccessSettingsRequest,
+    ) -> Reply<pb::AccessSettingsResponse> {
+        oidc::parse_roots(request.oidc_ca_pem())
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let update = AccessUpdate {
+            api_addr: request.api_addr,
+            strict_env: request.strict_env,
+            api_public_ips: request.api_public_ips.map(|list| list.values),
+            issuer: request.oidc_issuer,
+            client_id: request.oidc_client_id,
+            client_secret: request.oidc_client_secret.map(SecretString),
+            ca_pem: request.oidc_ca_pem,
+            groups_claim: request.oidc_groups_claim,
+            scopes: request.oidc_scopes.map(|list| list.values),
+        };
+        let (changes_oidc, mut warnings) = (update.changes_oidc(), Vec::new());
+        let state = self.change_accounts(id, AccountOperation::UpdateSettings(update), false).await?;
+        if let Some(settings) = state.oidc_settings().filter(|_| changes_oidc) {
+            let discovered = async { oidc::Provider::shared(settings).await?.discover().await }.await;
+            warnings.extend(discovered.err().map(|error| format!("OIDC logins do not work yet: {error:#}")));
+        }
+        self.access_settings(&state, warnings).await
+    }
+}
+
+async fn request_report(dialer: &Dialer, node: &Node, index: u64) -> ManagerReport {
+    let call = async {
+        let channel = dialer.probed_channel(&node.id.to_string(), &node.addr, Purpose::Calls).await.ok()?;
+        let mut client = pb::api_listener_client::ApiListenerClient::new(channel);
+        client.get_listener_report(pb::GetListenerReportRequest { index }).await.ok()
+    };
+    let report = tokio::time::timeout(REPORT_TIMEOUT, call).await.ok().flatten().map(Response::into_inner);
+    let token_uses =
+        report.as_ref().map(|report| report.token_uses.iter().map(|it| (it.id, it.at_ms)).collect());
+    let status = report.and_then(|report| report.status).unwrap_or_else(|| pb::ListenerStatus {
+        error: "the manager did not respond; see `rswarm status`".into(),
+        ..Default::default()
+    });
+    ManagerReport { status: pb::ListenerStatus { hostname: node.hostname.clone(), ..status }, token_uses }
+}

@@ -1,0 +1,220 @@
+//! One connection to `api-addr`. Its plaintext is relayed to the gRPC server or the Docker API, so that it can be closed
+//! here whatever they are doing.
+
+use super::server_tls::ServerTls;
+use crate::authentication::connections::{self, ConnectionPermit};
+use crate::authentication::{self, certificates, now};
+use crate::manager::cluster::Cluster;
+use crate::membership::Daemon;
+use crate::rpc::dial::ALPN;
+use anyhow::{Context, Result};
+use rswarm_control::access::{Action, Caller};
+use rswarm_control::accounts;
+use rswarm_control::model::{Grant, Identity, IdentityKind};
+use rustix::net::sockopt;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a connection may stay open without a valid credential.
+const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a manager tries to catch up with the leader, which may just have issued the client's credential.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long connections outlive their listener, so that the call that replaced it gets its response.
+const CLOSE_GRACE: Duration = Duration::from_secs(4);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+const BUFFER_BYTES: usize = 16 << 10;
+
+/// A Docker client's connection. It is closed when the client loses a permission.
+pub struct DockerConnection {
+    /// Plaintext HTTP/1.1.
+    pub stream: UnixStream,
+    /// Authenticates the requests.
+    pub access: RemoteAccess,
+}
+
+/// Authenticates the requests of one connection, and connects to the daemon on their behalf.
+#[derive(Clone)]
+pub struct RemoteAccess {
+    daemon: Arc<Daemon>,
+    /// The user in the client's certificate, or an anonymous identity.
+    identity: Identity,
+    /// The caller of the latest Docker request.
+    latest: watch::Sender<Option<Caller>>,
+}
+
+impl RemoteAccess {
+    /// The client of a request with this `Authorization` header. A certificate takes precedence.
+    pub fn authenticate(&self, authorization: Option<&str>) -> Result<Identity, Status> {
+        let state = local_cluster(&self.daemon)?.state();
+        let identity = match authorization {
+            _ if self.identity.kind != IdentityKind::Anonymous => self.identity.clone(),
+            Some(header) => authentication::authenticate_bearer(&state, &self.identity, header)?,
+            None => {
+                return Err(Status::unauthenticated(
+                    "this request needs a certificate from `rswarm auth login`, or `Authorization: Bearer TOKEN`",
+                ));
+            }
+        };
+        self.latest.send_replace(Some(
+            accounts::resolve(&state, &identity, now()).map_err(Status::unauthenticated)?,
+        ));
+        Ok(identity)
+    }
+
+    /// Opens a gRPC connection to the daemon for an authenticated client.
+    pub fn connect(&self, identity: Identity) -> io::Result<UnixStream> {
+        self.daemon.connector.connect(identity)
+    }
+
+    fn current_caller(&self, identity: &Identity) -> Option<Caller> {
+        accounts::resolve(&local_cluster(&self.daemon).ok()?.state(), identity, now()).ok()
+    }
+
+    fn has_lost_permission(&self) -> bool {
+        self.latest.borrow().as_ref().is_some_and(|before| {
+            let Some(after) = self.current_caller(&before.identity) else { return true };
+            before.grants().iter().any(|Grant { namespace, role, excludes_logs }| {
+                after.role_in(namespace) < Some(*role)
+                    || !(*excludes_logs || after.can(Action::ReadLogs, namespace))
+            })
+        })
+    }
+
+    /// Completes when the connection must close. The gRPC server ends its own calls, with a status.
+    async fn wait_until_invalid(&self, permit: &ConnectionPermit) {
+        let mut valid_at = Instant::now();
+        while valid_at.elapsed() < UNAUTHENTICATED_TIMEOUT && !self.has_lost_permission() {
+            sleep(CHECK_INTERVAL).await;
+            if permit.last_client().is_some_and(|client| self.current_caller(&client).is_some()) {
+                valid_at = Instant::now();
+            }
+        }
+    }
+}
+
+/// What the connections of one listener share.
+pub(super) struct Server {
+    pub daemon: Arc<Daemon>,
+    pub docker: mpsc::Sender<DockerConnection>,
+    pub tls: ServerTls,
+    pub closed: CancellationToken,
+}
+
+impl Server {
+    pub async fn serve_client(self: Arc<Self>, stream: TcpStream, peer: SocketAddr) {
+        let (address, evicted) = (peer.ip().to_canonical().to_string(), CancellationToken::new());
+        let Some(permit) = ConnectionPermit::try_acquire(&address, evicted.clone()) else {
+            return tracing::debug!(%peer, "too many connections on api-addr");
+        };
+        let closed = async {
+            self.closed.cancelled().await;
+            sleep(CLOSE_GRACE).await;
+        };
+        tokio::select! {
+            () = closed => {}
+            () = evicted.cancelled() => {}
+            result = self.relay_client(stream, address, &permit) => if let Err(error) = result {
+                tracing::debug!(%peer, "a connection on api-addr failed: {error:#}");
+            },
+        }
+    }
+
+    async fn relay_client(
+        &self,
+        stream: TcpStream,
+        address: String,
+        permit: &ConnectionPermit,
+    ) -> Result<()> {
+        let mut stream = timeout(HANDSHAKE_TIMEOUT, self.handshake(stream)).await??;
+        let is_grpc = stream.get_ref().1.alpn_protocol() == Some(ALPN);
+        let anonymous = Identity {
+            generation: permit.id,
+            front_end: if is_grpc { "api" } else { "docker" }.into(),
+            address,
+            ..Identity::new(IdentityKind::Anonymous, "")
+        };
+        let identity = self.identify_client(&stream, anonymous).await?;
+        let access = RemoteAccess { daemon: self.daemon.clone(), identity, latest: watch::Sender::default() };
+        let mut inner = if is_grpc {
+            access.connect(access.identity.clone())?
+        } else {
+            let (near, far) = UnixStream::pair()?;
+            let sent = self.docker.send(DockerConnection { stream: far, access: access.clone() }).await;
+            sent.ok().context("the Docker API is not running")?;
+            near
+        };
+        let copy =
+            tokio::io::copy_bidirectional_with_sizes(&mut stream, &mut inner, BUFFER_BYTES, BUFFER_BYTES);
+        tokio::select! {
+            copied = copy => Ok(copied.map(drop)?),
+            () = access.wait_until_invalid(permit) => Ok(()),
+        }
+    }
+
+    async fn handshake(&self, stream: TcpStream) -> Result<TlsStream<TcpStream>> {
+        stream.set_nodelay(true)?;
+        sockopt::set_socket_keepalive(&stream, true)?;
+        sockopt::set_tcp_keepidle(&stream, KEEPALIVE_IDLE)?;
+        let local_ip = stream.local_addr()?.ip().to_canonical();
+        let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+        let config = match start.client_hello().server_name() {
+            Some(hostname) => self.tls.config_for(Some(hostname), Default::default())?,
+            // A client that dials an IP address does not say which (RFC 6066, section 3), and NAT may have changed it.
+            None => {
+                let mut ips = accounts::server_ips(&local_cluster(&self.daemon)?.state(), now());
+                let advertised = self.daemon.member()?.identity().advertise_addr.parse::<SocketAddr>()?.ip();
+                ips.extend([
+                    local_ip,
+                    advertised,
+                    IpAddr::V4(Ipv4Addr::LOCALHOST),
+                    IpAddr::V6(Ipv6Addr::LOCALHOST),
+                ]);
+                self.tls.config_for(None, ips)?
+            }
+        };
+        Ok(start.into_stream(config).await?)
+    }
+
+    /// The user in the client's certificate. A client with any other certificate, such as a node's, stays anonymous.
+    async fn identify_client(&self, stream: &TlsStream<TcpStream>, anonymous: Identity) -> Result<Identity> {
+        let cluster = local_cluster(&self.daemon)?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        // The gRPC server catches up by itself before it looks up a token.
+        if certificate.is_some()
+            || anonymous.front_end == "docker" && !authentication::is_rate_limited(&anonymous)
+        {
+            let _ = timeout(CATCH_UP_TIMEOUT, cluster.read_linearizable()).await;
+        }
+        let state = cluster.state();
+        let cluster_id = certificates::cluster_of(&state)?.id.to_string();
+        let Some(user) = certificate.and_then(|der| certificates::parse_user(der, &cluster_id)) else {
+            return Ok(anonymous);
+        };
+        let identity = accounts::user_identity(&state, &user.name, user.session_id, user.expires_at);
+        let identity = authentication::with_origin(identity, &anonymous);
+        match accounts::resolve(&state, &identity, now()) {
+            Ok(_) => connections::set_client(anonymous.generation, &identity),
+            // Each request will fail. The gRPC server audits that itself.
+            Err(_) if identity.front_end == "api" => {}
+            Err(why) => drop(authentication::reject(&identity, "auth.certificate", &user.name, &why)),
+        }
+        Ok(identity)
+    }
+}
+
+fn local_cluster(daemon: &Daemon) -> Result<Cluster, Status> {
+    let manager =
+        daemon.member()?.manager().ok_or_else(|| Status::unavailable("this node is not a manager"))?;
+    Ok(manager.cluster().clone())
+}

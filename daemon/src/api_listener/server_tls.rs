@@ -1,0 +1,54 @@
+//! Server certificates on demand. Docker clients verify the host that they dialed, which only the handshake reveals.
+
+use crate::authentication::{self, certificates};
+use crate::identity::ca::{self, RootCa};
+use crate::identity::tls::{self, Credentials};
+use crate::rpc::dial::ALPN;
+use anyhow::Result;
+use rustls::ServerConfig;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+const LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+const REISSUE_INTERVAL_MS: u64 = 3_600_000;
+const CACHED_MAX: usize = 64;
+
+/// The number of the reissue interval, and the certificate's names.
+type CacheKey = (u64, Option<String>, BTreeSet<IpAddr>);
+
+/// The TLS configurations for one root.
+pub(super) struct ServerTls {
+    pub root: RootCa,
+    cache: Mutex<BTreeMap<CacheKey, Arc<ServerConfig>>>,
+}
+
+impl ServerTls {
+    pub fn new(root: RootCa) -> Self {
+        Self { root, cache: Mutex::default() }
+    }
+
+    /// A configuration whose certificate has these names. It completes the handshake for an expired client certificate,
+    /// so that each call can say what is wrong.
+    pub fn config_for(&self, hostname: Option<&str>, ips: BTreeSet<IpAddr>) -> Result<Arc<ServerConfig>> {
+        let (now, cache) =
+            (authentication::now(), || self.cache.lock().unwrap_or_else(PoisonError::into_inner));
+        let key = (now.0 / REISSUE_INTERVAL_MS, hostname.map(str::to_owned), ips);
+        if let Some(config) = cache().get(&key) {
+            return Ok(config.clone());
+        }
+        let (key_pem, csr) = ca::request()?;
+        let cert_pem = certificates::sign_server(&self.root, &csr, hostname, &key.2, now.after(LIFETIME))?;
+        let mut config =
+            tls::control_server(Credentials::new(&cert_pem, &self.root.cert_pem, &key_pem)?, ALPN)?;
+        // gRPC clients offer only HTTP/2. Those that offer both, such as curl, want the Docker API.
+        Arc::make_mut(&mut config).alpn_protocols.insert(0, b"http/1.1".to_vec());
+        let mut cache = cache();
+        if cache.len() >= CACHED_MAX {
+            cache.pop_first();
+        }
+        cache.insert(key, config.clone());
+        Ok(config)
+    }
+}

@@ -1,0 +1,70 @@
+//! Authenticates the clients of `api-addr`, and limits and audits their failures.
+
+pub mod certificates;
+pub mod connections;
+pub mod rate_limit;
+pub mod token_uses;
+
+use crate::{audit_queue, clock};
+use rate_limit::RateLimiter;
+use rswarm_control::model::{AuditRecord, Identity};
+use rswarm_control::{State, WallTime, accounts, audit};
+use rswarm_proto::access_token::{AccessToken, TokenKind};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+use tonic::Status;
+
+static FAILURES: RateLimiter = RateLimiter::per_minute(10);
+
+/// The time by which credentials expire.
+pub fn now() -> WallTime {
+    WallTime(clock::now().0)
+}
+
+/// The identity of the API token in an `Authorization` header. `connection` is the listener's anonymous identity.
+pub fn authenticate_bearer(state: &State, connection: &Identity, header: &str) -> Result<Identity, Status> {
+    let bearer = header.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    let token = bearer.map_or("", |(_, token)| token).parse::<AccessToken>();
+    let token = token.map_err(|error| reject(connection, "auth.token", "", &error.to_string()))?;
+    let fail = |why: &str| reject(connection, "auth.token", &token.name, why);
+    if token.kind != TokenKind::Api {
+        return Err(fail("this is a one-time token; use it with `rswarm auth login`"));
+    }
+    let (now, ca_hash) = (now(), certificates::ca_hash(state)?);
+    let identity = accounts::token_identity(state, &token.name, &token.secret_hash(), &ca_hash, now);
+    let identity = with_origin(identity.map_err(|why| fail(&why))?, connection);
+    token_uses::record_use(identity.generation, now);
+    connections::set_client(connection.generation, &identity);
+    Ok(identity)
+}
+
+/// The identity with the front end and address of another.
+pub fn with_origin(identity: Identity, origin: &Identity) -> Identity {
+    Identity { front_end: origin.front_end.clone(), address: origin.address.clone(), ..identity }
+}
+
+/// Counts and audits a failed attempt. Beyond the limit, a failure gets no explanation and no audit record. Valid
+/// credentials keep working: secrets are too long to guess, and a whole office may share one address.
+pub fn reject(client: &Identity, action: &str, object: &str, why: &str) -> Status {
+    if !FAILURES.try_acquire(&client.address, Instant::now()) {
+        let address = &client.address;
+        return Status::resource_exhausted(format!(
+            "too many failed attempts from {address}; try again in a minute"
+        ));
+    }
+    audit_queue::push(AuditRecord {
+        denied: true,
+        detail: why.into(),
+        ..audit::record(client, action, "", object)
+    });
+    Status::unauthenticated(why)
+}
+
+/// Whether the client's address has used up its failed attempts.
+pub fn is_rate_limited(client: &Identity) -> bool {
+    FAILURES.is_exhausted(&client.address, Instant::now())
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,176 @@
+//! Requests to the OIDC provider, and the cache of its signing keys.
+
+use super::strings;
+use crate::background;
+use anyhow::{Context, Result, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use http::Request;
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
+use rswarm_control::accounts::is_secure_url;
+use rswarm_control::model::OidcSettings;
+use rswarm_control::spelling::sanitize_for_display;
+use rswarm_https::HttpsClient;
+use rustls::RootCertStore;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::{Mutex, Semaphore};
+use url::{Url, form_urlencoded};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const CONCURRENT_REQUESTS_MAX: usize = 16;
+const KEYS_TTL: Duration = Duration::from_secs(3600);
+/// The minimum time between two refreshes for a token that no cached key verifies.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+const KEYS_MAX: usize = 64;
+
+/// A client of the cluster's provider.
+pub struct Provider {
+    pub(super) settings: OidcSettings,
+    client: HttpsClient,
+    requests: Semaphore,
+    keys: Mutex<KeyCache>,
+}
+
+#[derive(Default)]
+struct KeyCache {
+    keys: Arc<Vec<Value>>,
+    fetched_at: Option<Instant>,
+    missed_at: Option<Instant>,
+}
+
+impl Provider {
+    /// The client for these settings, which is shared until they change.
+    pub async fn shared(settings: &OidcSettings) -> Result<Arc<Self>> {
+        static LATEST: Mutex<Option<Arc<Provider>>> = Mutex::const_new(None);
+        let mut latest = LATEST.lock().await;
+        if let Some(provider) = latest.as_ref().filter(|provider| provider.settings == *settings) {
+            return Ok(provider.clone());
+        }
+        let roots = parse_roots(&settings.ca_pem)?;
+        let client = background::spawn_blocking(|| HttpsClient::with_extra_roots(roots)).await??;
+        let requests = Semaphore::new(CONCURRENT_REQUESTS_MAX);
+        Ok(latest
+            .insert(Arc::new(Self { settings: settings.clone(), client, requests, keys: Mutex::default() }))
+            .clone())
+    }
+
+    /// The provider's metadata. It is not cached, so that a login fails at once while the provider is down.
+    pub async fn discover(&self) -> Result<Value> {
+        let issuer = &self.settings.issuer;
+        let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+        let metadata = self.get_json(&url, None).await?;
+        let actual = metadata["issuer"].as_str().unwrap_or_default();
+        ensure!(
+            actual == issuer,
+            "{url} names the issuer `{}`; --oidc-issuer must match it exactly",
+            sanitize_for_display(actual)
+        );
+        Ok(metadata)
+    }
+
+    /// The provider's keys (RFC 7517). They are refreshed early unless they are sufficient.
+    pub(super) async fn signing_keys(
+        &self,
+        are_sufficient: impl Fn(&[Value]) -> bool,
+    ) -> Result<Arc<Vec<Value>>> {
+        let cache = tokio::time::timeout(REQUEST_TIMEOUT * 2, self.keys.lock()).await;
+        let mut cache = cache.with_context(|| format!("cannot get the keys of {}", self.settings.issuer))?;
+        let is_within = |at: Option<Instant>, period| at.is_some_and(|at| at.elapsed() < period);
+        if is_within(cache.fetched_at, KEYS_TTL) {
+            if is_within(cache.missed_at, REFRESH_INTERVAL) || are_sufficient(&cache.keys) {
+                return Ok(cache.keys.clone());
+            }
+            cache.missed_at = Some(Instant::now());
+        }
+        let url = endpoint(&self.discover().await?, "jwks_uri")?;
+        let set = self.get_json(url.as_str(), None).await?;
+        let keys = set["keys"].as_array().with_context(|| format!("{url} has no keys"))?;
+        cache.keys = Arc::new(keys.iter().take(KEYS_MAX).cloned().collect());
+        cache.fetched_at = Some(Instant::now());
+        Ok(cache.keys.clone())
+    }
+
+    pub(super) async fn get_json(&self, url: &str, access_token: Option<&str>) -> Result<Value> {
+        self.exchange(url, access_token.map(|token| format!("Bearer {token}")), None).await
+    }
+
+    /// Posts a form with the client's credentials (RFC 6749, section 2.3.1). The result may be an OAuth error.
+    pub(super) async fn post_form(
+        &self,
+        metadata: &Value,
+        name: &str,
+        form: &[(&str, &str)],
+    ) -> Result<Value> {
+        let (id, secret) = (self.settings.client_id.as_str(), self.settings.client_secret.0.as_str());
+        let supports =
+            |method| strings(&metadata["token_endpoint_auth_methods_supported"]).any(|it| it == method);
+        let uses_basic = supports("client_secret_basic") || !supports("client_secret_post");
+        let encode = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+        let basic =
+            || format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", encode(id), encode(secret))));
+        let body = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(form)
+            .append_pair("client_id", id)
+            .extend_pairs((!secret.is_empty() && !uses_basic).then_some(("client_secret", secret)))
+            .finish();
+        let authorization = (!secret.is_empty() && uses_basic).then(basic);
+        self.exchange(endpoint(metadata, name)?.as_str(), authorization, Some(body)).await
+    }
+
+    async fn exchange(
+        &self,
+        url: &str,
+        authorization: Option<String>,
+        form: Option<String>,
+    ) -> Result<Value> {
+        let mut request = Request::get(url).header(ACCEPT, "application/json").header(USER_AGENT, "rswarm");
+        let is_post = form.is_some();
+        if is_post {
+            request = request.method("POST").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+        }
+        if let Some(authorization) = authorization {
+            request = request.header(AUTHORIZATION, authorization);
+        }
+        let exchange = async {
+            let _permit = self.requests.acquire().await?;
+            let response =
+                self.client.send_request(request.body(Bytes::from(form.unwrap_or_default()))?).await?;
+            let (status, json) = (response.status(), serde_json::from_slice::<Value>(response.body()).ok());
+            let is_oauth_error = is_post && json.as_ref().is_some_and(|json| json["error"].is_string());
+            ensure!(status.is_success() || status.is_client_error() && is_oauth_error, "status {status}");
+            json.context("the response is not JSON")
+        };
+        let result = tokio::time::timeout(REQUEST_TIMEOUT, exchange).await;
+        let result =
+            result.unwrap_or_else(|_| Err(anyhow::anyhow!("no response within {REQUEST_TIMEOUT:?}")));
+        result.with_context(|| format!("the request to the OIDC provider at {url} failed"))
+    }
+}
+
+/// Parses the provider's CA certificates, if there are any.
+pub fn parse_roots(pem: &str) -> Result<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok));
+    let is_valid = pem.is_empty() || !roots.is_empty() && pem.matches("-----BEGIN").count() == roots.len();
+    ensure!(is_valid, "--oidc-ca must contain only certificates, in PEM format");
+    Ok(roots)
+}
+
+/// A URL in one of the provider's documents.
+pub(super) fn endpoint(document: &Value, name: &str) -> Result<Url> {
+    let url = document[name].as_str().with_context(|| format!("the OIDC provider offers no {name}"))?;
+    let url = Url::parse(url).ok().filter(|url| is_secure_url(url.as_str()));
+    url.with_context(|| format!("the OIDC provider's {name} is not an https:// URL"))
+}
+
+/// The message for an OAuth error response (RFC 6749, section 5.2).
+pub(super) fn provider_error(response: &Value) -> String {
+    let text = |key: &str| response[key].as_str().map(sanitize_for_display);
+    let detail = text("error_description").map(|it| format!(" ({it})")).unwrap_or_default();
+    let error = text("error").unwrap_or_else(|| "its response is incomplete".into());
+    format!("the OIDC provider rejected the login: {error}{detail}")
+}
