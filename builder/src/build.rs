@@ -40,6 +40,7 @@ pub fn serve(builder: &Builder, node: &dyn Node, session: &Session, request: &pb
         export::export(&build, build.stage(build.plan.stages.len() - 1)?)
     });
     builder.cache.enforce_budget();
+    builder.caches.enforce_budget();
     session.finish(result);
     builder.cache.sync();
 }
@@ -105,7 +106,7 @@ impl<'a> Build<'a> {
         for stage in &self.plan.stages {
             for step in &stage.steps {
                 let Some(Operation::Run(run)) = &step.operation else { continue };
-                if let Err(error) = self.settings.check_run(run, &self.platform_of(stage)?) {
+                if let Err(error) = self.settings.check_run(run, &self.platform_of(stage)?, self.node) {
                     self.session.fail(failure(step.lines, &error));
                     return Err(error);
                 }

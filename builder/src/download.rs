@@ -1,6 +1,7 @@
 //! Downloads the URL of an `ADD` instruction to a file. Credentials in a URL are sent only to its own origin, and
 //! errors contain neither them nor the query, which often holds a token.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -38,11 +39,12 @@ pub async fn download(
     to: &Path,
     known_etag: Option<&str>,
     bytes_max: u64,
+    allows_host_addresses: bool,
     report: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<Option<Download>> {
     let url = Url::parse(url).context("invalid URL")?;
     let transfer = async {
-        let response = follow_redirects(&url, known_etag).await?;
+        let response = follow_redirects(&url, known_etag, allows_host_addresses).await?;
         match response.status() {
             StatusCode::NOT_MODIFIED if known_etag.is_some() => Ok(None),
             status if status.is_success() && status != StatusCode::PARTIAL_CONTENT => {
@@ -54,9 +56,23 @@ pub async fn download(
     transfer.await.with_context(|| format!("cannot download {}", without_userinfo(&url, Position::AfterPath)))
 }
 
-async fn follow_redirects(first: &Url, known_etag: Option<&str>) -> Result<Response<Incoming>> {
+fn reject_host_address(address: IpAddr) -> Result<()> {
+    ensure!(
+        !rswarm_control::image_access::is_host_address(address),
+        "{address} is a loopback or link-local address, which needs a cluster admin or the exception `host-address`"
+    );
+    Ok(())
+}
+
+async fn follow_redirects(
+    first: &Url,
+    known_etag: Option<&str>,
+    allows_host_addresses: bool,
+) -> Result<Response<Incoming>> {
     // Creating a client reads the system's trust store.
     let client = tokio::task::spawn_blocking(HttpsClient::new).await??;
+    let client =
+        client.with_address_check(if allows_host_addresses { None } else { Some(reject_host_address) });
     let mut url = first.clone();
     for _ in 0..=REDIRECTS_MAX {
         let scheme = url.scheme();
@@ -167,7 +183,7 @@ mod tests {
     async fn fetch(server: SocketAddr, etag: Option<&str>) -> Result<Option<(Download, String)>> {
         let file = tempfile::NamedTempFile::new()?;
         let url = format!("http://ann:secret%40+&@{server}/file?token=secret");
-        let found = download(&url, file.path(), etag, 5, &|_, _| ()).await?;
+        let found = download(&url, file.path(), etag, 5, true, &|_, _| ()).await?;
         Ok(found.zip(tokio::fs::read_to_string(file.path()).await.ok()))
     }
 
@@ -194,6 +210,18 @@ mod tests {
         let credentials = BASE64_STANDARD.encode("ann:secret@+&");
         assert!(server.await.unwrap().iter().all(|request| request.contains(&credentials)));
         assert!(!other_server.await.unwrap()[0].contains("authorization"));
+    }
+
+    #[tokio::test]
+    async fn a_restricted_build_cannot_download_from_loopback() {
+        let ((address, server), file) =
+            (serve(&["200 OK\n\nhello"]).await, tempfile::NamedTempFile::new().unwrap());
+        for host in ["127.0.0.1", "localhost", "[::ffff:127.0.0.1]"] {
+            let url = format!("http://{host}:{}/", address.port());
+            let error = download(&url, file.path(), None, 5, false, &|_, _| ()).await.unwrap_err();
+            assert!(format!("{error:#}").contains("needs a cluster admin"), "{error:#}");
+        }
+        assert!(!server.is_finished());
     }
 
     #[tokio::test]

@@ -31,7 +31,7 @@ use rswarm_containers::image::Store;
 use rswarm_proto::v1 as pb;
 use tokio::sync::{Semaphore, mpsc};
 
-use cache::Cache;
+use cache::{Cache, Partitions};
 pub use node::{Node, StepNetwork};
 
 /// The prefix of the builder's container IDs and image leases. No task ID has it.
@@ -58,6 +58,7 @@ pub struct Builder {
     executor: Executor,
     images: Store,
     cache: Arc<Cache>,
+    caches: Arc<Partitions>,
     memory_bytes: u64,
     build_slots: Arc<Semaphore>,
     step_slots: Arc<Semaphore>,
@@ -83,13 +84,15 @@ impl Builder {
                     .keys()
                     .filter(|holder| is_step(holder))
                     .try_for_each(|holder| images.release(holder))?;
-                let cache = Cache::open(&config.directory, config.cache_bytes_max).with_context(|| {
-                    format!("cannot open the build cache in {}", config.directory.display())
-                })?;
+                let caches =
+                    Partitions::open(&config.directory, config.cache_bytes_max).with_context(|| {
+                        format!("cannot open the build cache in {}", config.directory.display())
+                    })?;
                 Ok(Self {
                     executor,
                     images,
-                    cache,
+                    cache: caches.shared.clone(),
+                    caches: Arc::new(caches),
                     memory_bytes: config.memory_bytes,
                     build_slots: Arc::new(Semaphore::new(BUILDS_MAX)),
                     step_slots: Arc::new(Semaphore::new(cpu_count().max(CONCURRENT_STEPS_MIN))),
@@ -97,6 +100,20 @@ impl Builder {
             };
             tokio::task::spawn_blocking(open).await?
         })
+    }
+
+    /// The builder for a namespace's private images, which has its own cache; with `None`, for shared images. Blocks.
+    pub fn for_namespace(&self, namespace: Option<&str>) -> Result<Self> {
+        let cache = match namespace {
+            Some(namespace) => self.caches.open_private(namespace).context("cannot open the build cache")?,
+            None => self.caches.shared.clone(),
+        };
+        Ok(Self { images: self.images.in_namespace(namespace), cache, ..self.clone() })
+    }
+
+    /// The namespaces that have something in their caches. Blocks.
+    pub fn cached_namespaces(&self) -> Vec<String> {
+        self.caches.namespaces()
     }
 
     /// Starts a build, as described in `builds.proto`.
@@ -123,14 +140,14 @@ impl Builder {
         receiver
     }
 
-    /// Lists the cache. Blocks.
+    /// Lists the namespace's cache, or all caches. Blocks.
     pub fn list_cache(&self) -> pb::BuildCacheRecords {
-        self.cache.list()
+        if self.images.namespace().is_some() { self.cache.list() } else { self.caches.list() }
     }
 
     /// Removes records that no build is using, and returns them. Blocks.
     pub fn prune_cache(&self, request: &pb::PruneBuildCacheRequest) -> pb::BuildCacheRecords {
-        self.cache.prune(request)
+        if self.images.namespace().is_some() { self.cache.prune(request) } else { self.caches.prune(request) }
     }
 
     /// Saves a container's files as an image. `image_holder` names the lease on its image. The caller pauses it.

@@ -10,6 +10,15 @@ use rswarm_containers::image::{Image, Platform, PullProgress, Reference};
 
 /// The node that a build runs on.
 pub trait Node: Send + Sync {
+    /// Fails if the client may not use these options.
+    fn authorize(&self, request: &rswarm_proto::v1::BuildStart) -> Result<()>;
+
+    /// Fails if the client may not use the host's network.
+    fn authorize_host_network(&self) -> Result<()>;
+
+    /// Whether `ADD` may download from the host's loopback and link-local addresses.
+    fn allows_host_addresses(&self) -> bool;
+
     /// Fetches an image from its registry or from other nodes. `credentials` are the client's, in JSON, if it has any.
     fn fetch_image<'a>(
         &'a self,

@@ -21,6 +21,7 @@ pub struct Settings<'a> {
 
 impl<'a> Settings<'a> {
     pub fn parse(request: &'a pb::BuildStart, node: &dyn Node) -> Result<Self> {
+        node.authorize(request)?;
         let platform = Some(&request.platform).filter(|text| !text.is_empty());
         Ok(Self {
             request,
@@ -30,7 +31,7 @@ impl<'a> Settings<'a> {
             network: match request.network.as_str() {
                 "" | "default" | "bridge" => Network::Default,
                 "none" => Network::None,
-                "host" => Network::Host,
+                "host" => node.authorize_host_network().map(|()| Network::Host)?,
                 other => bail!("a build cannot join the network `{other}`: use default, none or host"),
             },
         })
@@ -55,7 +56,10 @@ impl<'a> Settings<'a> {
     }
 
     /// Fails if a RUN instruction cannot run on files for `platform`.
-    pub fn check_run(&self, run: &Run, platform: &Platform) -> Result<()> {
+    pub fn check_run(&self, run: &Run, platform: &Platform, node: &dyn Node) -> Result<()> {
+        if run.network == Network::Host {
+            node.authorize_host_network()?;
+        }
         ensure!(
             can_execute(&platform.architecture),
             "cannot RUN for {platform} on this {} node: cross-compile in a stage that starts with \

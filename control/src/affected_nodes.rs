@@ -1,7 +1,7 @@
 //! Determines the nodes that a change affects: those whose [assignment](crate::assignment) or relation to the
 //! managers may have changed. In a large cluster, most changes affect few nodes.
 
-use crate::assignment::{RouteFiles, gateway_settings};
+use crate::assignment::{RouteFiles, gateway_settings, has_strict_env};
 use crate::diff::before_and_after;
 use crate::http::has_gateway;
 use crate::ids::{NodeId, ServiceId};
@@ -105,6 +105,7 @@ pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
         return AffectedNodes::All;
     }
     if gateway_settings(before) != gateway_settings(after)
+        || has_strict_env(before) != has_strict_env(after)
         || (!before.shares_contents_with(after) || !before.http_references().eq(after.http_references()))
             && RouteFiles::from_state(before) != RouteFiles::from_state(after)
     {

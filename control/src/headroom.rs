@@ -58,6 +58,12 @@ pub fn compute_headroom(state: &State, now: Timestamp) -> Headroom {
     headroom_within_budget(state, now, WORK_MAX)
 }
 
+/// The number of tasks that would wait for their node.
+pub fn count_pinned_tasks(state: &State) -> usize {
+    let placed = state.nodes().flat_map(|node| state.tasks_on(node.id));
+    placed.filter(|task| is_replica(state, task) && !is_reschedulable(state, task)).count()
+}
+
 fn headroom_within_budget(state: &State, now: Timestamp, mut work: usize) -> Headroom {
     let nodes = state.nodes().count();
     let movable = |node: &Arc<Node>| {
@@ -70,9 +76,7 @@ fn headroom_within_budget(state: &State, now: Timestamp, mut work: usize) -> Hea
     candidates
         .sort_by_key(|(node, tasks)| (Reverse(reserved_share(node, tasks)), Reverse(tasks.len()), node.id));
     let all: usize = state.nodes().map(|node| state.tasks_on(node.id).count()).sum();
-    let placed = state.nodes().flat_map(|node| state.tasks_on(node.id));
-    let pinned_tasks =
-        placed.filter(|task| is_replica(state, task) && !is_reschedulable(state, task)).count();
+    let pinned_tasks = count_pinned_tasks(state);
     let mut report = Headroom { candidate_nodes: candidates.len(), pinned_tasks, ..Headroom::default() };
     for (node, tasks) in candidates {
         let services: BTreeSet<ServiceId> = tasks.iter().map(|task| task.service).collect();

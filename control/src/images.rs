@@ -3,7 +3,7 @@
 //! The registry takes precedence. If it does not supply the image, the local image of the manager where the command
 //! was run is used, and then another manager's. The result does not depend on which manager is the leader.
 
-use crate::model::{Platform, ServiceSpec};
+use crate::model::{DEFAULT_NAMESPACE, Platform, ServiceSpec, namespace_of};
 use crate::state::State;
 use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +25,11 @@ pub fn registry_host(image: &str) -> &str {
         }
         Some(_) => DOCKER_HUB,
     }
+}
+
+/// The namespace for which nodes store the image of the service with this name; `None` for the shared images.
+pub fn image_namespace(service: &str, uses_private_images: bool) -> Option<&str> {
+    Some(namespace_of(service)).filter(|namespace| uses_private_images || *namespace != DEFAULT_NAMESPACE)
 }
 
 /// An image, identified by its digest on every node.
@@ -134,6 +139,8 @@ pub fn short_digest(digest: &str) -> &str {
 /// An image that a service uses, or could roll back to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetainedImage {
+    /// See [`image_namespace`].
+    pub namespace: Option<String>,
     /// The name in the service's spec.
     pub name: String,
     /// The digest, if the service's spec has one; the name may contain it instead.
@@ -150,7 +157,7 @@ pub struct RetainedImage {
 
 /// The images that services and cron jobs use or could roll back to, most recently requested first.
 pub fn retained_images(state: &State) -> Vec<RetainedImage> {
-    let mut images: BTreeMap<(&str, Option<&str>), RetainedImage> = BTreeMap::new();
+    let mut images: BTreeMap<_, RetainedImage> = BTreeMap::new();
     let of_services = state.services().filter(|service| !service.is_finished_run()).flat_map(|service| {
         let former = service.previous.iter().map(|revision| (&revision.spec, None));
         let pending = service.pending.iter().map(|pending| (&pending.spec, Some(service.rollout.at)));
@@ -161,8 +168,10 @@ pub fn retained_images(state: &State) -> Vec<RetainedImage> {
     let of_cron_jobs = state.cron_jobs().map(|job| (&job.name, &job.job, Some(job.updated_at)));
     for (user, spec, since) in of_services.chain(of_cron_jobs) {
         for container in &spec.task.containers {
-            let key = (container.image.as_str(), container.image_digest.as_deref());
+            let namespace = image_namespace(user, container.uses_private_images);
+            let key = (container.image.as_str(), container.image_digest.as_deref(), namespace);
             let entry = images.entry(key).or_insert_with(|| RetainedImage {
+                namespace: namespace.map(str::to_owned),
                 name: container.image.clone(),
                 digest: container.image_digest.clone(),
                 platforms: spec.task.placement.platforms.clone(),
@@ -179,7 +188,8 @@ pub fn retained_images(state: &State) -> Vec<RetainedImage> {
     let mut names = BTreeSet::new();
     for entry in &mut images {
         let name = entry.name.split_once('@').map_or(entry.name.as_str(), |(name, _)| name);
-        entry.is_newest = entry.last_requested_at.is_some() && names.insert(name.to_owned());
+        entry.is_newest =
+            entry.last_requested_at.is_some() && names.insert((entry.namespace.clone(), name.to_owned()));
     }
     images
 }

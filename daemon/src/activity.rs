@@ -7,6 +7,8 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 use tokio::sync::broadcast;
 
+/// The attribute with the namespace of a private image.
+pub const NAMESPACE_ATTRIBUTE: &str = "namespace";
 /// How many events are kept, and how far a subscriber may fall behind.
 const EVENTS_MAX: usize = 1024;
 /// The length limit of an action, which may contain a command line.
@@ -38,8 +40,8 @@ impl EventLog {
     }
 
     /// Records an event of an image.
-    pub fn record_image_event(&self, action: &str, id: &str, name: &str) {
-        self.record("image", action, (id, name), &[]);
+    pub fn record_image_event(&self, namespace: Option<&str>, action: &str, id: &str, name: &str) {
+        self.record("image", action, (id, name), namespace.map(|it| (NAMESPACE_ATTRIBUTE, it)).as_slice());
     }
 
     /// Records that a volume was created or removed.

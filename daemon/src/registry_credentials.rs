@@ -2,7 +2,7 @@
 //! receive them with the tasks that need them.
 
 use rswarm_containers::image::{Credentials, RegistrySettings};
-use rswarm_control::model::ContentKind;
+use rswarm_control::model::{ContentKind, DEFAULT_NAMESPACE, qualify};
 use rswarm_control::state::State;
 use std::sync::Arc;
 
@@ -18,13 +18,28 @@ pub fn with_bytes(registries: &Arc<RegistrySettings>, registry: &str, bytes: &[u
     }
 }
 
-/// The registry settings, plus the cluster's stored credentials for `registry`, if any.
+/// The registry settings for a namespace's private images, which exclude this machine's logins.
+pub fn for_namespace(registries: &Arc<RegistrySettings>, namespace: Option<&str>) -> Arc<RegistrySettings> {
+    match namespace {
+        Some(_) => Arc::new(RegistrySettings {
+            login_file: None,
+            docker_config_file: None,
+            ..(**registries).clone()
+        }),
+        None => registries.clone(),
+    }
+}
+
+/// The [settings for a namespace](for_namespace), plus its stored credentials for `registry`, if any.
 pub fn with_state(
     registries: &Arc<RegistrySettings>,
     registry: &str,
     state: &State,
+    namespace: Option<&str>,
 ) -> Arc<RegistrySettings> {
-    let stored = state.content_by_name(ContentKind::Credential, registry);
+    let registries = &for_namespace(registries, namespace);
+    let name = qualify(namespace.unwrap_or(DEFAULT_NAMESPACE), registry);
+    let stored = state.content_by_name(ContentKind::Credential, &name);
     match stored.and_then(|content| state.payload(content.current_version().1.payload)) {
         Some(payload) => with_bytes(registries, registry, &payload.bytes.0),
         None => registries.clone(),

@@ -5,12 +5,14 @@
 //! records/<id>    a layer, a cache mount or a download
 //! files/<sha256>  files of build contexts
 //! tmp/            unfinished and deleted directories
+//! namespaces/     a cache like this one for each namespace
 //! ```
 //!
 //! Builds do not wait for the cache to reach the disk. It is synced afterward, and after a reboot only what was synced
 //! is kept.
 
 mod index;
+mod partitions;
 mod prune;
 #[cfg(test)]
 mod tests;
@@ -32,6 +34,7 @@ use crate::files::Sha256;
 use crate::{hex, lock, random_id};
 use index::Index;
 pub use index::{Key, Record};
+pub use partitions::Partitions;
 
 const DEFAULT_BUDGET_MAX: u64 = 20 << 30;
 /// Builds leave this much of the disk to services and the Raft log, or a twentieth if that is less.

@@ -135,7 +135,7 @@ pub fn disk_bytes(metadata: &Metadata) -> u64 {
     metadata.len().next_multiple_of(4096)
 }
 
-fn total_bytes(index: &Index) -> u64 {
+pub fn total_bytes(index: &Index) -> u64 {
     index.records.values().map(|record| record.bytes).sum::<u64>() + index.files_bytes
 }
 

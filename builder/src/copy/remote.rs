@@ -39,6 +39,7 @@ pub fn download<'a>(step: &StepRun<'_, 'a>, url: &str, checksum: Option<&str>) -
         &path,
         etag.as_deref(),
         bytes_max,
+        step.build.node.allows_host_addresses(),
         &report,
     ))??
     else {

@@ -17,6 +17,7 @@ use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +35,11 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 pub struct HttpsClient {
     tls: Arc<ClientConfig>,
     proxy_matcher: Arc<Matcher>,
+    address_check: Option<AddressCheck>,
 }
+
+/// Fails for an address that must not be contacted.
+pub type AddressCheck = fn(IpAddr) -> Result<()>;
 
 /// A response future. It is boxed, so that the request code is compiled once here and not in every calling crate.
 type ResponseFuture<'a, B = Bytes> = Pin<Box<dyn Future<Output = Result<Response<B>>> + Send + 'a>>;
@@ -49,12 +54,30 @@ impl HttpsClient {
     /// # Errors
     /// If TLS is not available.
     pub fn new() -> Result<Self> {
-        let mut roots = RootCertStore::empty();
+        Self::with_extra_roots(RootCertStore::empty())
+    }
+
+    /// Like [`Self::new`], but also trusts these roots.
+    ///
+    /// # Errors
+    /// If TLS is not available.
+    pub fn with_extra_roots(mut roots: RootCertStore) -> Result<Self> {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let config = config.context("TLS is not available")?.with_root_certificates(roots);
-        Ok(Self { tls: Arc::new(config.with_no_client_auth()), proxy_matcher: Arc::new(Matcher::from_env()) })
+        Ok(Self {
+            tls: Arc::new(config.with_no_client_auth()),
+            proxy_matcher: Arc::new(Matcher::from_env()),
+            address_check: None,
+        })
+    }
+
+    /// Checks a server's addresses after resolving its name, and connects only to those, which defeats DNS rebinding.
+    /// A proxy resolves the name again.
+    #[must_use]
+    pub fn with_address_check(self, address_check: Option<AddressCheck>) -> Self {
+        Self { address_check, ..self }
     }
 
     /// Sends a request, and reads the whole response regardless of its status.
@@ -97,7 +120,9 @@ impl HttpsClient {
         let uri = request.uri().clone();
         let (server, path) = (host_and_port(&uri)?, uri.path_and_query().map_or("/", PathAndQuery::as_str));
         request.headers_mut().insert(HOST, HeaderValue::from_str(server)?);
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let stream: Box<dyn Stream> = if let Some(proxy) = http_proxy {
+            self.check_proxied_host(host).await?;
             // The absolute form of RFC 9112, section 3.2.2.
             *request.uri_mut() = format!("http://{server}{path}").parse()?;
             request.headers_mut().extend(proxy.basic_auth().map(|auth| (PROXY_AUTHORIZATION, auth.clone())));
@@ -106,7 +131,6 @@ impl HttpsClient {
             *request.uri_mut() = path.parse()?;
             let is_tls = uri.scheme() == Some(&Scheme::HTTPS);
             let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-            let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
             self.connect(&uri, host, port, is_tls).await.with_context(|| format!("cannot reach {server}"))?
         };
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
@@ -117,12 +141,31 @@ impl HttpsClient {
     }
 
     async fn connect(&self, url: &Uri, host: &str, port: u16, is_tls: bool) -> Result<Box<dyn Stream>> {
+        let stream = if let Some(proxy) = tcp::find_proxy(&self.proxy_matcher, url, host).filter(|_| is_tls) {
+            self.check_proxied_host(host).await?;
+            tcp::connect_via_proxy(&proxy, host, port).await?
+        } else {
+            let addresses = tcp::resolve_host(host, port).await?;
+            self.check_addresses(&addresses)?;
+            tcp::connect_to_any(addresses).await?
+        };
         if !is_tls {
-            return Ok(Box::new(tcp::connect(host, port).await?));
+            return Ok(Box::new(stream));
         }
-        let stream = tcp::connect_for_tls(&self.proxy_matcher, url, host, port).await?;
         let name = ServerName::try_from(host.to_owned())?;
         Ok(Box::new(TlsConnector::from(self.tls.clone()).connect(name, stream).await?))
+    }
+
+    async fn check_proxied_host(&self, host: &str) -> Result<()> {
+        if self.address_check.is_none() {
+            return Ok(());
+        }
+        // Behind a proxy, this machine may be unable to resolve external names.
+        self.check_addresses(&tcp::resolve_host(host, 0).await.unwrap_or_default())
+    }
+
+    fn check_addresses(&self, addresses: &[SocketAddr]) -> Result<()> {
+        self.address_check.map_or(Ok(()), |check| addresses.iter().map(SocketAddr::ip).try_for_each(check))
     }
 }
 

@@ -34,7 +34,14 @@ pub(crate) fn find_proxy(proxies: &Matcher, url: &Uri, host: &str) -> Option<Int
 /// Connects to a host with Happy Eyeballs (RFC 8305): attempts are staggered and alternate between address families,
 /// so that a broken route costs little.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
-    let addresses = tokio::net::lookup_host((host, port)).await.map_err(explain_offline)?.collect();
+    connect_to_any(resolve_host(host, port).await?).await
+}
+
+pub(crate) async fn resolve_host(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    Ok(tokio::net::lookup_host((host, port)).await.map_err(explain_offline)?.collect())
+}
+
+pub(crate) async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     connect_first(interleave_families(addresses), TcpStream::connect).await.map_err(|error| {
         match error.kind() {
             io::ErrorKind::NetworkUnreachable => explain_offline(error),
@@ -85,7 +92,7 @@ fn proxy_error(proxy: &Intercept, why: &str) -> io::Error {
 }
 
 /// Connects through a proxy, which learns only the host and the port.
-async fn connect_via_proxy(proxy: &Intercept, host: &str, port: u16) -> io::Result<TcpStream> {
+pub(crate) async fn connect_via_proxy(proxy: &Intercept, host: &str, port: u16) -> io::Result<TcpStream> {
     let broken = |why: &str| proxy_error(proxy, why);
     let mut stream = connect_to_proxy(proxy).await?;
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };

@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
+use super::index::Index;
 use super::scratch::{discard_path, list_file_names, tree_bytes};
 use super::{
     Digest, Error, Image, ImageConfig, IoContext, Reference, Result, Store, rejected_error, retained,
@@ -44,11 +45,16 @@ impl Store {
     /// [`Error::InUse`], [`Error::NotFound`], or [`Error::Ambiguous`] if several ids begin with `name`.
     pub fn remove(&self, name: &str, force: bool) -> Result<SweepResult> {
         let (reference, in_use) = (name.parse::<Reference>().ok(), self.service_images());
+        let is_shared = self.namespace.is_some() && self.resolve_shared(name).is_ok();
+        let not_found = || match is_shared {
+            true => Error::Shared(name.into()),
+            false => Error::NotFound(name.into()),
+        };
         // Under the lock, finding the image, checking its leases and removing it are one step.
         self.update(|index| {
             let digest = match reference.as_ref().and_then(|reference| index.find(reference)) {
                 Some(digest) => digest,
-                None => index.find_by_id(name)?.ok_or_else(|| Error::NotFound(name.into()))?,
+                None => index.find_by_id(name)?.ok_or_else(not_found)?,
             };
             // A service and a local user may both have given the image this name.
             let matches_name = |given: &Reference| match &reference {
@@ -63,7 +69,7 @@ impl Store {
                 |given: &Reference, image: &Digest| *image == digest && (!is_name || matches_name(given));
             let last =
                 index.references.iter().all(|(given, image)| *image != digest || is_removed(given, image));
-            let leases = self.leases()?;
+            let leases = if self.is_kept_elsewhere(&digest)? { BTreeMap::new() } else { self.leases()? };
             let held = leases.values().any(|image| *image == digest);
             let holders =
                 leases.iter().filter(|(_, image)| **image == digest).map(|(holder, _)| holder.clone());
@@ -126,7 +132,8 @@ impl Store {
     /// anything but letters, digits, `.`, `_` and `-`.
     pub fn acquire_lease(&self, holder: &str, image: &Image) -> Result<()> {
         let path = self.lease_path(holder)?;
-        self.update(|index| match index.images.contains_key(&image.digest) {
+        let has_image = |part: &Index| part.images.contains_key(&image.digest);
+        self.in_namespace(None).update(|index| match index.parts().any(has_image) {
             true => self.write_atomically(&path, image.digest.as_str().as_bytes(), false),
             false => Err(Error::NotFound(
                 image.references.first().map_or(image.digest.to_string(), Reference::familiar_string),
@@ -137,8 +144,8 @@ impl Store {
     /// The image that `holder` has leased.
     pub fn leased_image(&self, holder: &str) -> Option<Image> {
         let digest: Digest = fs::read_to_string(self.lease_path(holder).ok()?).ok()?.parse().ok()?;
-        let index = self.load_index().ok()?;
-        index.images.contains_key(&digest).then(|| index.image(&digest))
+        let index = self.load_whole_index().ok()?;
+        index.parts().find(|part| part.images.contains_key(&digest)).map(|part| part.image(&digest))
     }
 
     /// Releases a lease. A missing lease is not an error.
@@ -149,7 +156,12 @@ impl Store {
                 Err(error).io_context(|| format!("remove {}", path.display()))
             }
             _ => {
-                if self.load_index()?.images.values().any(|record| record.condemned) {
+                if self
+                    .load_whole_index()?
+                    .parts()
+                    .flat_map(|part| part.images.values())
+                    .any(|record| record.condemned)
+                {
                     self.sweep_unreferenced()?;
                 }
                 Ok(())
@@ -177,13 +189,17 @@ impl Store {
         let Some(_lock) = self.try_lock_exclusive()? else {
             return Ok(SweepResult { is_deferred: true, ..SweepResult::default() });
         };
-        let index = self.update(|index| {
+        let index = self.in_namespace(None).update(|index| {
             let held: BTreeSet<Digest> = self.leases()?.into_values().collect();
-            index.images.retain(|digest, record| !record.condemned || held.contains(digest));
+            for images in
+                index.namespaces.values_mut().map(|part| &mut part.images).chain([&mut index.images])
+            {
+                images.retain(|digest, record| !record.condemned || held.contains(digest));
+            }
             Ok(index.clone())
         })?;
         let (mut blobs, mut layers) = (BTreeSet::new(), BTreeSet::new());
-        for (digest, record) in &index.images {
+        for (digest, record) in index.parts().flat_map(|part| &part.images) {
             blobs.extend([digest.hex(), record.config.hex()]);
             // Keep the manifest list that references this image, because other nodes identify the image by the list's
             // digest.

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -12,6 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
+use super::login_file::LoginEncryption;
 use super::{IoContext as _, RegistrySettings, Result, rejected_error};
 
 /// How long a credential helper may take.
@@ -92,7 +92,8 @@ pub fn find_all(registries: &RegistrySettings, registry: &str) -> Vec<Credential
     let own = registries
         .login_file
         .as_deref()
-        .map(DockerConfig::read)
+        .and_then(|file| registries.login_encryption.read_logins(file).ok())
+        .and_then(|bytes| serde_json::from_slice::<DockerConfig>(&bytes).ok())
         .and_then(|config| config.stored_credentials(registry));
     let docker = registries.docker_config_file.as_deref().map(DockerConfig::read).and_then(|config| {
         config
@@ -114,22 +115,32 @@ pub fn find_all(registries: &RegistrySettings, registry: &str) -> Vec<Credential
 ///
 /// # Errors
 /// On an I/O error, or if the file is not a credentials file.
-pub fn save_credentials(file: &Path, registry: &str, username: &str, password: &str) -> Result<()> {
+pub fn save_credentials(
+    file: &Path,
+    encryption: &LoginEncryption,
+    registry: &str,
+    username: &str,
+    password: &str,
+) -> Result<()> {
     let auth = Some(STANDARD.encode(format!("{username}:{password}")));
-    update_auth_file(file, |auths| {
+    update_auth_file(file, encryption, |auths| {
         drop(auths.insert(registry.to_owned(), AuthEntry { auth, ..AuthEntry::default() }))
     })
 }
 
 /// Removes the credentials for `registry`. Returns whether there were any.
-pub fn remove_credentials(file: &Path, registry: &str) -> Result<bool> {
+pub fn remove_credentials(file: &Path, encryption: &LoginEncryption, registry: &str) -> Result<bool> {
     let mut existed = false;
-    update_auth_file(file, |auths| existed = auths.remove(registry).is_some())?;
+    update_auth_file(file, encryption, |auths| existed = auths.remove(registry).is_some())?;
     Ok(existed)
 }
 
-fn update_auth_file(file: &Path, change: impl FnOnce(&mut BTreeMap<String, AuthEntry>)) -> Result<()> {
-    let mut config = match std::fs::read(file) {
+fn update_auth_file(
+    file: &Path,
+    encryption: &LoginEncryption,
+    change: impl FnOnce(&mut BTreeMap<String, AuthEntry>),
+) -> Result<()> {
+    let mut config = match encryption.read_logins(file) {
         Ok(bytes) => match serde_json::from_slice::<DockerConfig>(&bytes) {
             Ok(config) => config,
             Err(error) => {
@@ -140,15 +151,7 @@ fn update_auth_file(file: &Path, change: impl FnOnce(&mut BTreeMap<String, AuthE
         Err(error) => return Err(error).io_context(|| format!("read {}", file.display())),
     };
     change(&mut config.auths);
-    let write = || {
-        let new = file.with_extension("new");
-        let mut options = std::fs::File::options();
-        let _ = std::fs::remove_file(&new);
-        let mut out = options.write(true).create_new(true).mode(0o600).open(&new)?;
-        out.write_all(&serde_json::to_vec_pretty(&config)?)?;
-        out.sync_all()?;
-        std::fs::rename(&new, file)
-    };
+    let write = || encryption.write_logins(file, &serde_json::to_vec_pretty(&config)?);
     write().io_context(|| format!("write {}", file.display()))
 }
 
@@ -330,11 +333,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("logins.json");
         let registries = RegistrySettings { login_file: Some(file.clone()), ..RegistrySettings::default() };
-        save_credentials(&file, "lan:5000", "u", "p:q").unwrap();
+        save_credentials(&file, &registries.login_encryption, "lan:5000", "u", "p:q").unwrap();
         assert_eq!(Some(find(&registries, "lan:5000")), basic("u", "p:q"));
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-        assert!(remove_credentials(&file, "lan:5000").unwrap());
-        assert!(!remove_credentials(&file, "lan:5000").unwrap());
+        assert!(remove_credentials(&file, &registries.login_encryption, "lan:5000").unwrap());
+        assert!(!remove_credentials(&file, &registries.login_encryption, "lan:5000").unwrap());
         assert_eq!(find(&registries, "lan:5000"), Credentials::None);
     }
 
@@ -349,7 +352,7 @@ mod tests {
         assert_eq!(find(&registries, "lan:5000"), shared);
         assert_eq!(find(&registries, "index.docker.io"), Credentials::Token("t".into()));
         assert_eq!(find(&registries, "lan"), Credentials::None);
-        save_credentials(&file, "lan:5000", "own", "password").unwrap();
+        save_credentials(&file, &registries.login_encryption, "lan:5000", "own", "password").unwrap();
         assert_eq!(Some(find(&registries, "lan:5000")), basic("own", "password"));
         let given = registries.with_request_credentials("lan:5000", Credentials::Token("g".into()));
         assert_eq!(find(&given, "lan:5000"), Credentials::Token("g".into()));

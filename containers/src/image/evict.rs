@@ -1,6 +1,7 @@
 //! Finds the images that may be removed to free disk space, because they can be fetched again.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::retained::resolves_to;
@@ -20,8 +21,8 @@ pub struct EvictableImage {
 
 impl Store {
     /// Takes the most recent image whose fetch failed on a full disk; `None` if there was none since the previous call.
-    pub fn take_disk_full_image(&self) -> Option<Reference> {
-        self.inner.last_disk_full.swap(None).map(|reference| (*reference).clone())
+    pub fn take_disk_full_image(&self) -> Option<String> {
+        self.inner.last_disk_full.swap(None).map(Arc::unwrap_or_clone)
     }
 
     /// The images that no container uses and that are not `needed`, oldest first. Excludes images that came only from

@@ -11,6 +11,9 @@ pub(super) struct Index {
     pub format: u32,
     pub references: BTreeMap<Reference, Digest>,
     pub images: BTreeMap<Digest, ImageRecord>,
+    /// The private images of each namespace. Only the outermost index has any.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub namespaces: BTreeMap<String, Index>,
 }
 
 #[derive(Serialize, Deserialize, Clone)]
@@ -44,6 +47,11 @@ pub(super) struct LayerRecord {
 }
 
 impl Index {
+    /// This index, and those of the namespaces.
+    pub fn parts(&self) -> impl Iterator<Item = &Self> {
+        [self].into_iter().chain(self.namespaces.values())
+    }
+
     /// The manifest digest for a reference.
     pub fn find(&self, reference: &Reference) -> Option<Digest> {
         let named = self.references.get(reference).or_else(|| self.find_by_service_tag(reference));

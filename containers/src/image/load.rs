@@ -161,7 +161,11 @@ impl Store {
             return rejected_error("the archive", "no images found");
         }
         let mut loaded = Vec::new();
-        for (manifest, references) in images {
+        for (manifest, mut references) in images {
+            if self.namespace.is_some() {
+                // Services trust these names to mean one image.
+                references.retain(|name| name.digest().is_none() && !super::is_builtin(name));
+            }
             let record = self.verify_and_unpack(&manifest, adding)?;
             loaded.push((manifest, record, references));
         }

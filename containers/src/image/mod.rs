@@ -18,7 +18,9 @@ pub mod fuzz;
 mod incoming;
 mod index;
 mod load;
+pub mod login_file;
 mod lookup;
+mod namespaces;
 mod pack;
 mod peers;
 mod pull;
@@ -48,7 +50,7 @@ pub use platform::{NotAPlatform, Platform};
 pub use pull::PullProgress;
 pub use push::PushResult;
 pub use reference::{Reference, ReferenceError};
-pub use registries::RegistrySettings;
+pub use registries::{RegistrySettings, normalize_host};
 pub use retained::ServiceImage;
 use rswarm_system::{platform, tarball};
 pub use save::{ImageDetails, LayerDetails};
@@ -69,6 +71,10 @@ pub enum Error {
     NotFound(String),
     #[error("image ID prefix `{0}` is ambiguous: use a longer prefix")]
     Ambiguous(String),
+    #[error(
+        "image `{0}` is shared by all namespaces: only a cluster admin can remove it, without --namespace"
+    )]
+    Shared(String),
     #[error("image `{image}` is used by {holders}: remove them first, or force the removal")]
     InUse {
         /// The image, as the caller named it.

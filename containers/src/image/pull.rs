@@ -138,7 +138,7 @@ impl Store {
         report: ProgressCallback<'_>,
     ) -> Result<Image> {
         if super::is_builtin(reference) {
-            let (store, reference) = (self.clone(), reference.clone());
+            let (store, reference) = (self.in_namespace(None), reference.clone());
             return BlockingWorkers::default().run(move || store.ensure_builtin_image(&reference)).await;
         }
         let lock = self.pull_lock(reference);
@@ -168,7 +168,8 @@ impl Store {
         workers.finish().await;
         if matches!(&result, Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::StorageFull)
         {
-            self.inner.last_disk_full.store(Some(Arc::new(reference.clone())));
+            let name = self.namespace().map_or_else(|| reference.familiar_string(), |_| "(private)".into());
+            self.inner.last_disk_full.store(Some(Arc::new(name)));
         }
         if result.is_err() {
             let store = self.clone();

@@ -30,6 +30,8 @@ pub struct RegistrySettings {
     pub ca_files: BTreeMap<String, PathBuf>,
     /// The file in which `rswarm login` stores credentials, if any.
     pub login_file: Option<PathBuf>,
+    /// The encryption of that file.
+    pub login_encryption: super::login_file::LoginEncryption,
     /// Docker's `config.json` to read credentials from, if any.
     pub docker_config_file: Option<PathBuf>,
     /// The cluster's credentials, by registry. They are used where this machine has none of its own.
@@ -50,6 +52,7 @@ impl Default for RegistrySettings {
             mirrors: BTreeMap::new(),
             ca_files: BTreeMap::new(),
             login_file: None,
+            login_encryption: Default::default(),
             docker_config_file: None,
             cluster_credentials: BTreeMap::new(),
             request_credentials: None,
@@ -91,6 +94,16 @@ impl RegistrySettings {
     /// # Errors
     /// [`Error::Login`] with the registry's message, or an error if the credentials cannot be stored.
     pub async fn login(&self, registry: &str, username: &str, password: &str) -> Result<String> {
+        let host = self.verify_login(registry, username, password).await?;
+        let Some(file) = &self.login_file else {
+            return Err(registry_error(&host, "no credentials file is configured"));
+        };
+        credentials::save_credentials(file, &self.login_encryption, &host, username, password)?;
+        Ok(host)
+    }
+
+    /// Like [`RegistrySettings::login`], but stores nothing.
+    pub async fn verify_login(&self, registry: &str, username: &str, password: &str) -> Result<String> {
         let host = normalize_host(registry)?;
         if username.is_empty() || password.is_empty() || username.contains(':') {
             return Err(registry_error(&host, "a username (without `:`) and a password are required"));
@@ -103,10 +116,6 @@ impl RegistrySettings {
             }
             other => registry_error(&host, &other.to_string()),
         })?;
-        let Some(file) = &self.login_file else {
-            return Err(registry_error(&host, "no credentials file is configured"));
-        };
-        credentials::save_credentials(file, &host, username, password)?;
         Ok(host)
     }
 
@@ -120,7 +129,7 @@ impl RegistrySettings {
         let existed = self
             .login_file
             .as_deref()
-            .map_or(Ok(false), |file| credentials::remove_credentials(file, &host))?;
+            .map_or(Ok(false), |file| credentials::remove_credentials(file, &self.login_encryption, &host))?;
         Ok((host, existed))
     }
 
@@ -188,7 +197,7 @@ fn registry_error(registry: &str, why: &str) -> Error {
 }
 
 /// The host of a registry, which users may write with `https://` or as Docker Hub's legacy address.
-fn normalize_host(registry: &str) -> Result<String> {
+pub fn normalize_host(registry: &str) -> Result<String> {
     let host = registry.trim_start_matches("https://").trim_start_matches("http://");
     let host = host.split('/').next().unwrap_or_default();
     if matches!(host, "" | "docker.io" | "index.docker.io" | "registry-1.docker.io") {
@@ -211,7 +220,7 @@ mod tests {
     fn a_login_can_be_serialized_for_the_cluster() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("logins.json");
-        credentials::save_credentials(&file, "lan:5000", "u", "p").unwrap();
+        credentials::save_credentials(&file, &Default::default(), "lan:5000", "u", "p").unwrap();
         let registries = RegistrySettings { login_file: Some(file), ..RegistrySettings::default() };
         let form: serde_json::Value =
             serde_json::from_slice(&registries.stored_login("lan:5000").unwrap()).unwrap();

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use rswarm_control::model::namespace_of;
+
 use super::index::Index;
 use super::{Digest, Reference, Result, Store};
 
@@ -23,9 +25,13 @@ impl Store {
         self.inner.services.store(services.map(|services| std::sync::Arc::new(ServiceImageSource(services))));
     }
 
-    /// The images that services currently reference.
+    /// The images that services currently reference. A namespace sees only its own services.
     pub(super) fn service_images(&self) -> Vec<ServiceImage> {
-        self.inner.services.load_full().map_or_else(Vec::new, |services| (services.0)())
+        let mut images = self.inner.services.load_full().map_or_else(Vec::new, |services| (services.0)());
+        if let Some(namespace) = self.namespace() {
+            images.iter_mut().for_each(|image| image.services.retain(|name| namespace_of(name) == namespace));
+        }
+        images
     }
 
     /// Returns the wanted images that are not in the store. Wanted images that are present become resolvable by name,
@@ -48,7 +54,8 @@ impl Store {
         }
         if !unnamed.is_empty() {
             self.update(|index| {
-                unnamed.retain(|(_, digest)| index.images.contains_key(digest));
+                unnamed
+                    .retain(|(_, digest)| index.images.get(digest).is_some_and(|record| !record.condemned));
                 unnamed.drain(..).for_each(|(reference, digest)| index.name(reference, digest));
                 Ok(())
             })?;

@@ -90,6 +90,7 @@ pub struct Image {
 #[derive(Clone)]
 pub struct Store {
     pub(super) inner: Arc<Inner>,
+    pub(super) namespace: Option<Arc<str>>,
 }
 
 pub(super) struct Inner {
@@ -102,8 +103,8 @@ pub(super) struct Inner {
     pub(super) peer_fetcher: ArcSwapOption<PeerFetcher>,
     pub(super) services: ArcSwapOption<ServiceImageSource>,
     pub(super) incoming_blobs: Arc<IncomingBlobs>,
-    /// The last image that could not be fetched because the disk was full.
-    pub(super) last_disk_full: ArcSwapOption<Reference>,
+    /// The last image that could not be fetched because the disk was full, as it may be shown to all users.
+    pub(super) last_disk_full: ArcSwapOption<String>,
 }
 
 /// An image that this store has under a name.
@@ -156,6 +157,7 @@ impl Store {
                 incoming_blobs: Arc::default(),
                 last_disk_full: ArcSwapOption::empty(),
             }),
+            namespace: None,
         };
         store.sweep_unreferenced()?;
         Ok(store)
@@ -179,20 +181,23 @@ impl Store {
     /// [`Error::Reference`] if `name` cannot be a name, [`Error::NotFound`] if there is no such image,
     /// [`Error::Ambiguous`] if several ids begin with `name`.
     pub fn resolve(&self, name: &str) -> Result<Image> {
-        let index = self.load_index()?;
+        self.resolve_in(&self.load_visible_index()?, name)
+    }
+
+    pub(super) fn resolve_in(&self, index: &Index, name: &str) -> Result<Image> {
         let named: Result<Reference> = name.parse().map_err(Error::from);
         if let Ok(reference) = &named
             && let Some(digest) = index.find(reference)
         {
             // The binary in the built-in image may change with an upgrade.
-            if !builtin::is_builtin(reference) || self.builtin_is_current(&index, &digest) {
+            if !builtin::is_builtin(reference) || self.builtin_is_current(index, &digest) {
                 return Ok(index.image(&digest));
             }
         }
         if let Ok(reference) = &named
             && builtin::is_builtin(reference)
         {
-            return self.ensure_builtin_image(reference);
+            return self.in_namespace(None).ensure_builtin_image(reference);
         }
         if let Some(digest) = index.find_by_id(name)? {
             return Ok(index.image(&digest));
@@ -204,7 +209,7 @@ impl Store {
     /// Looks up a local image by name or ID, and returns the digest by which other nodes can find it.
     pub fn find_stored_image(&self, name: &str) -> Option<StoredImage> {
         let reference = name.parse::<Reference>().ok()?;
-        let index = self.load_index().ok()?;
+        let index = self.load_visible_index().ok()?;
         let named = index.find(&reference);
         let by_service = named.is_some() && !index.references.contains_key(&reference);
         let by_id = || index.find_by_id(name).ok().flatten().filter(|_| name.len() >= ID_MIN);
@@ -226,7 +231,7 @@ impl Store {
 
     /// All images, by name.
     pub fn list(&self) -> Result<Vec<Image>> {
-        let index = self.load_index()?;
+        let index = self.load_visible_index()?;
         let mut images: Vec<Image> = index.images.keys().map(|digest| index.image(digest)).collect();
         images.sort_by(|a, b| {
             (a.references.is_empty(), &a.references).cmp(&(b.references.is_empty(), &b.references))
@@ -241,8 +246,12 @@ impl Store {
     pub fn tag(&self, image: &Image, reference: &Reference) -> Result<()> {
         self.update(|index| {
             if !index.images.contains_key(&image.digest) {
-                return Err(Error::NotFound(image.digest.to_string()));
+                let shared = self.load_visible_index()?.images.remove(&image.digest);
+                let shared = shared.ok_or_else(|| Error::NotFound(image.digest.to_string()))?;
+                index.images.insert(image.digest.clone(), shared);
             }
+            // A name must never lead to a record that a sweep removes.
+            index.images.entry(image.digest.clone()).and_modify(|record| record.condemned = false);
             index.name(reference.clone(), image.digest.clone());
             Ok(())
         })
@@ -320,7 +329,7 @@ impl Store {
         FileLock::take(&self.inner.directory.join(name), how)
     }
 
-    pub(super) fn load_index(&self) -> Result<Index> {
+    pub(super) fn load_whole_index(&self) -> Result<Index> {
         let path = self.inner.directory.join("index.json");
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
@@ -347,12 +356,16 @@ impl Store {
         }
     }
 
-    /// Changes the index durably. If `change` fails, the index stays as it is.
+    /// Changes this store's part of the index durably. If `change` fails, the index stays as it is.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut Index) -> Result<T>) -> Result<T> {
         let _lock = self.lock("index.lock", FlockOperation::LockExclusive)?;
-        let mut index = self.load_index()?;
+        let mut index = self.load_whole_index()?;
         let before = serde_json::to_vec(&index).expect("an index is always JSON");
-        let result = change(&mut index)?;
+        let result = change(match self.namespace() {
+            Some(namespace) => index.namespaces.entry(namespace.to_owned()).or_default(),
+            None => &mut index,
+        })?;
+        index.namespaces.retain(|_, part| !part.images.is_empty());
         let after = serde_json::to_vec(&index).expect("an index is always JSON");
         if before != after {
             self.write_atomically(&self.inner.directory.join("index.json"), &after, true)?;

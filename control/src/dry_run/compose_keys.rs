@@ -67,7 +67,9 @@ pub(super) fn service_entries(
         endpoint,
         depends_on,
         optional_dependencies,
+        scheduling,
         spelling: _,
+        defaults: _,
     } = spec;
     let short = |name: &'_ str| {
         name.strip_prefix(owner).and_then(|it| it.strip_prefix('_')).unwrap_or(name).to_owned()
@@ -79,6 +81,11 @@ pub(super) fn service_entries(
         out.set("max-concurrent", limit);
     }
     out.add_duration("deadline", Some(mode.deadline()).filter(|it| !it.is_zero()));
+    if let Some(scheduling) = scheduling {
+        out.set("x-priority", scheduling.priority);
+        out.add_optional("x-preempt", (!scheduling.preempts).then_some("false"));
+        out.add_optional("x-max-disrupted", Some(scheduling.max_disrupted).filter(|max| *max != 0));
+    }
     out.update("deploy.update_config", update);
     out.update("deploy.rollback_config", rollback);
     for (other, condition) in depends_on {
@@ -306,6 +313,7 @@ impl EntryBuilder<'_> {
             name: _,
             image,
             image_digest,
+            uses_private_images: _,
             labels: own,
             command,
             args,
@@ -393,6 +401,8 @@ impl EntryBuilder<'_> {
             awaits_listener: _,
             host_network,
             api: _,
+            api_namespaces: _,
+            restricts_volumes: _,
         } = profile;
         let lists = [
             ("group_add", groups),

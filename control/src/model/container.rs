@@ -120,6 +120,8 @@ declare! {
         pub image: String [json always "Image" from pinned_image],
         /// The image's digest, `sha256:…`, once resolved.
         pub image_digest: Option<String> [json elsewhere],
+        /// Whether the image name may refer to a private image of the namespace. The leader sets this.
+        pub uses_private_images: bool [level 7] [json elsewhere],
         /// Labels of the container, as opposed to those of the service.
         pub labels: Labels [json "Labels"],
         /// Replaces the image's entrypoint, unless empty.
@@ -165,6 +167,7 @@ impl ContainerSpec {
             name: "main".into(),
             image: image.into(),
             image_digest: None,
+            uses_private_images: false,
             command: Vec::new(),
             args: Vec::new(),
             env: Vec::new(),

@@ -5,6 +5,7 @@ use super::usage::UsageCollector;
 use super::volumes::{self, NodeVolumes};
 use super::{copy, enter, set_volumes, task_runner};
 use crate::host::HostServices;
+use crate::image_namespace;
 use crate::rpc::{Reply, Stream, stream_from_channel};
 use rswarm_containers::executor::{
     Error as ExecutorError, Executor, LogQuery, LogStream, NetworkTraffic, Usage,
@@ -52,6 +53,47 @@ impl NodeApi {
         copies: NodeVolumes,
     ) -> Self {
         Self { host, overlay, usage_collector, node_volumes: copies }
+    }
+
+    /// Serves an `Enter` call whose first message has been read.
+    pub fn open_stream(
+        &self,
+        open: pb::EnterOpen,
+        input: Streaming<pb::EnterInput>,
+    ) -> Reply<Stream<pb::EnterOutput>> {
+        let id = container_id_for_task(&open.task)?;
+        let (sink, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let executor = self.host.executor.clone();
+        match open.stream_kind {
+            Some(StreamKind::Exec(options)) => crate::background::spawn(enter::exec(
+                executor,
+                self.host.activity.clone(),
+                id,
+                options,
+                input,
+                sink,
+            )),
+            Some(StreamKind::Forward(options)) => {
+                crate::background::spawn(enter::forward(executor, id, options, input, sink))
+            }
+            Some(StreamKind::Attach(options)) => {
+                crate::background::spawn(enter::attach(executor, id, options, input, sink))
+            }
+            Some(StreamKind::Copy(options)) => crate::background::spawn(copy::serve(
+                executor,
+                self.usage_collector.volumes(),
+                id,
+                options,
+                input,
+                sink,
+            )),
+            None => {
+                return Err(Status::unimplemented(
+                    "this node runs a different version that does not support this stream type",
+                ));
+            }
+        };
+        Ok(Response::new(stream_from_channel(receiver)))
     }
 }
 
@@ -112,43 +154,11 @@ impl pb::agent_server::Agent for NodeApi {
         let Some(pb::EnterInput { what: Some(Input::Open(open)) }) = input.message().await? else {
             return Err(Status::invalid_argument("the first message must open the stream"));
         };
-        let id = container_id_for_task(&open.task)?;
-        let (sink, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        let executor = self.host.executor.clone();
-        match open.stream_kind {
-            Some(StreamKind::Exec(options)) => crate::background::spawn(enter::exec(
-                executor,
-                self.host.activity.clone(),
-                id,
-                options,
-                input,
-                sink,
-            )),
-            Some(StreamKind::Forward(options)) => {
-                crate::background::spawn(enter::forward(executor, id, options, input, sink))
-            }
-            Some(StreamKind::Attach(options)) => {
-                crate::background::spawn(enter::attach(executor, id, options, input, sink))
-            }
-            Some(StreamKind::Copy(options)) => crate::background::spawn(copy::serve(
-                executor,
-                self.usage_collector.volumes(),
-                id,
-                options,
-                input,
-                sink,
-            )),
-            None => {
-                return Err(Status::unimplemented(
-                    "this node runs a different version that does not support this stream type",
-                ));
-            }
-        };
-        Ok(Response::new(stream_from_channel(receiver)))
+        self.open_stream(open, input)
     }
 
     async fn ask(&self, request: Request<pb::TaskActionRequest>) -> Reply<pb::TaskActionResponse> {
-        let query = request.into_inner();
+        let (namespace, query) = (image_namespace::of(&request), request.into_inner());
         let id = container_id_for_task(&query.task)?;
         let what = query.what();
         let mut response = pb::TaskActionResponse { task_id: query.task, ..Default::default() };
@@ -180,6 +190,7 @@ impl pb::agent_server::Agent for NodeApi {
                 })?;
                 let image = crate::builds::commit(
                     self.host.clone(),
+                    namespace,
                     id.clone(),
                     super::image_lease_holder(&id),
                     options,
@@ -263,7 +274,8 @@ impl pb::agent_server::Agent for NodeApi {
     }
 
     async fn find_image(&self, request: Request<pb::FindImageRequest>) -> Reply<pb::FindImageResponse> {
-        let (images, name) = (self.host.images.clone(), request.into_inner().name);
+        let images = self.host.images.in_namespace(image_namespace::of(&request).as_deref());
+        let name = request.into_inner().name;
         let found = crate::background::spawn_blocking(move || images.find_stored_image(&name)).await;
         let found = found.map_err(|_| Status::internal("the image store panicked"))?;
         let response = found.map(|known| pb::FindImageResponse {
@@ -281,7 +293,8 @@ impl pb::agent_server::Agent for NodeApi {
             self.host.registries.clone(),
             std::sync::Arc::new(|| None),
         );
-        let copied = replicator.copy_from_peers(&request.get_ref().reference).await;
+        let copied =
+            replicator.copy_from_peers(image_namespace::of(&request), &request.get_ref().reference).await;
         copied.map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(Response::new(pb::CopyImageResponse {}))
     }

@@ -3,10 +3,14 @@
 mod node;
 mod replicate;
 
+use super::local::error_status;
+use super::local_access::LocalCall;
+use crate::background::spawn_blocking;
 use crate::membership::Daemon;
 use crate::rpc::{Reply, Stream, stream_from_channel};
 use node::BuildNode;
 use rswarm_builder::Builder;
+use rswarm_containers::image::Store;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::build_output::Kind;
 use rswarm_proto::v1::builds_server::{Builds, BuildsServer};
@@ -32,15 +36,18 @@ impl Builds for BuildService {
     type BuildStream = Stream<pb::BuildOutput>;
 
     async fn build(&self, request: Request<Streaming<pb::BuildInput>>) -> Reply<Self::BuildStream> {
-        let (host, stop) = (self.daemon.host_services.clone(), self.stop.clone());
+        let call = LocalCall::new(&self.daemon, &request)?;
+        let (images, stop) = (call.writable_images()?, self.stop.clone());
+        let builder = builder_for(&call, &images).await?;
         let input = Box::pin(request.into_inner().map_while(Result::ok));
-        let mut outputs = host.builder.build(Arc::new(BuildNode(self.daemon.clone())), input);
+        let mut outputs =
+            builder.build(Arc::new(BuildNode { call: call.clone(), images: images.clone() }), input);
         let (sender, receiver) = mpsc::channel(16);
         crate::background::spawn(async move {
             let relay = async {
                 while let Some(output) = outputs.recv().await {
                     if let Some(Kind::Result(image)) = &output.kind {
-                        crate::builds::record_tags(&host.activity, image);
+                        crate::builds::record_tags(&call.host().activity, images.namespace(), image);
                     }
                     if sender.send(Ok(output)).await.is_err() {
                         return;
@@ -64,30 +71,46 @@ impl Builds for BuildService {
 
     async fn replicate(&self, request: Request<pb::CopyImageRequest>) -> Reply<pb::CopyImageResponse> {
         let member = self.daemon.member()?;
-        let copied = replicate::to_second_manager(&member, request.into_inner()).await;
+        let images = LocalCall::new(&self.daemon, &request)?.writable_images()?;
+        if images.namespace().is_some() {
+            let (images, name) = (images.clone(), request.get_ref().reference.clone());
+            let found = spawn_blocking(move || images.has_image(&name.parse()?)).await;
+            if !matches!(found, Ok(Ok(true))) {
+                return Err(Status::not_found(
+                    "the namespace has no such image on this node: build it again",
+                ));
+            }
+        }
+        let copied = replicate::to_second_manager(&member, images.namespace(), request.into_inner()).await;
         copied.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
         Ok(Response::new(pb::CopyImageResponse {}))
     }
 
-    async fn list_cache(&self, _: Request<pb::ListBuildCacheRequest>) -> Reply<pb::BuildCacheRecords> {
-        self.with_cache(Builder::list_cache).await
+    async fn list_cache(&self, request: Request<pb::ListBuildCacheRequest>) -> Reply<pb::BuildCacheRecords> {
+        with_cache(&LocalCall::new(&self.daemon, &request)?, Builder::list_cache).await
     }
 
     async fn prune_cache(
         &self,
         request: Request<pb::PruneBuildCacheRequest>,
     ) -> Reply<pb::BuildCacheRecords> {
-        self.with_cache(move |builder| builder.prune_cache(request.get_ref())).await
+        let call = LocalCall::new(&self.daemon, &request)?;
+        call.audit("build-cache.prune", call.writable_images()?.namespace(), "", "");
+        with_cache(&call, move |builder| builder.prune_cache(request.get_ref())).await
     }
 }
 
-impl BuildService {
-    async fn with_cache(
-        &self,
-        work: impl FnOnce(&Builder) -> pb::BuildCacheRecords + Send + 'static,
-    ) -> Reply<pb::BuildCacheRecords> {
-        let builder = self.daemon.host_services.builder.clone();
-        let records = crate::background::spawn_blocking(move || work(&builder)).await;
-        records.map(Response::new).map_err(|_| Status::internal("the build cache panicked"))
-    }
+async fn builder_for(call: &LocalCall, images: &Store) -> Result<Builder, Status> {
+    let (builder, images) = (call.host().builder.clone(), images.clone());
+    let opened = spawn_blocking(move || builder.for_namespace(images.namespace())).await;
+    opened.map_err(Into::into).flatten().map_err(error_status)
+}
+
+async fn with_cache(
+    call: &LocalCall,
+    work: impl FnOnce(&Builder) -> pb::BuildCacheRecords + Send + 'static,
+) -> Reply<pb::BuildCacheRecords> {
+    let builder = builder_for(call, &call.writable_images()?).await?;
+    let records = spawn_blocking(move || work(&builder)).await;
+    records.map(Response::new).map_err(|_| Status::internal("the build cache panicked"))
 }

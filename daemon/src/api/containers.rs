@@ -1,15 +1,19 @@
 //! Handles requests about this machine's containers, without contacting the managers.
 
-use super::hidden;
+use super::local_access::LocalCall;
 use crate::agent::containers;
-use crate::gateway;
 use crate::member::Member;
 use crate::membership::Daemon;
-use crate::rpc::container_access::{is_viewer, read_only_error};
 use crate::rpc::{Reply, Stream, stream_from_channel};
+use crate::{gateway, image_namespace};
 use rswarm_containers::executor::Error;
+use rswarm_control::access::Action;
+use rswarm_control::image_access::commit_namespace;
+use rswarm_control::model::namespace_of;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_server::Agent as _;
+use rswarm_proto::v1::enter_input::What as Input;
+use rswarm_proto::v1::enter_open::StreamKind;
 use rswarm_proto::v1::task_action_request::What;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,9 +41,11 @@ impl pb::containers_server::Containers for ContainersService {
         &self,
         request: Request<pb::ListContainersRequest>,
     ) -> Reply<pb::ListContainersResponse> {
+        let call = LocalCall::new(&self.daemon, &request)?;
         let member = self.daemon.member().ok();
         let agent = member.as_deref().map(Member::agent);
         let mut response = containers::list(&self.daemon.host_services.executor, agent);
+        call.retain_visible(&mut response);
         if let Some(manager) = member.as_deref().and_then(Member::manager) {
             let state = manager.cluster().state();
             for container in &mut response.containers {
@@ -60,12 +66,13 @@ impl pb::containers_server::Containers for ContainersService {
         if usage {
             let host = &self.daemon.host_services;
             let measured = containers::add_usage(&host.executor, &mut response.containers, !without_pressure);
-            let ((), http) = tokio::join!(measured, gateway::read_counts(&host.config.run_dir));
+            let ((), mut http) = tokio::join!(measured, gateway::read_counts(&host.config.run_dir));
+            http.counts.retain(|count| call.caller.sees(&count.service));
             response.http = Some(http);
+            response.namespace_usage = agent.map(|it| it.namespace_usage()).unwrap_or_default();
+            response.namespace_usage.retain(|name, _| call.caller.sees_namespace(name));
         }
-        if is_viewer(&request) {
-            hidden::containers(&mut response.containers);
-        }
+        response.containers.iter_mut().for_each(|container| call.mask_container(container));
         Ok(Response::new(response))
     }
 
@@ -76,6 +83,7 @@ impl pb::containers_server::Containers for ContainersService {
         request: Request<pb::WatchContainersRequest>,
     ) -> Reply<Self::WatchContainersStream> {
         let member = self.daemon.member()?;
+        let call = LocalCall::new(&self.daemon, &request)?;
         let left = match request.into_inner().until_ms {
             0 => Duration::MAX,
             until => Duration::from_millis(until.saturating_sub(crate::clock::now().0)),
@@ -94,7 +102,8 @@ impl pb::containers_server::Containers for ContainersService {
                     event = events.next() => event,
                 };
                 let Some(event) = event else { return };
-                let Some(event) = containers::to_cluster_event(&executor, member.agent(), event) else {
+                let event = containers::to_cluster_event(&executor, member.agent(), event);
+                let Some(event) = event.filter(|event| call.caller.sees(&event.name)) else {
                     continue;
                 };
                 let batch = pb::EventBatch { events: vec![event], forgotten: 0 };
@@ -112,18 +121,18 @@ impl pb::containers_server::Containers for ContainersService {
         &self,
         request: Request<pb::WatchActivityRequest>,
     ) -> Reply<Self::WatchActivityStream> {
-        let (daemon, is_viewer) = (self.daemon.clone(), is_viewer(&request));
+        let (daemon, call) = (self.daemon.clone(), LocalCall::new(&self.daemon, &request)?);
         let (mut events, mut later) = daemon.host_services.activity.subscribe(request.get_ref().since_ms);
         let (sender, receiver) = mpsc::channel(EVENT_BUFFER);
         crate::background::spawn(async move {
+            let mut is_first = true;
             loop {
+                events.retain_mut(|event| call.filter_event(event));
                 if let Ok(member) = daemon.member() {
                     events.iter_mut().for_each(|event| containers::describe_event(member.agent(), event));
                 }
-                if is_viewer {
-                    events.iter_mut().for_each(hidden::mask_event);
-                }
-                if sender.send(Ok(pb::EventBatch { events, forgotten: 0 })).await.is_err() {
+                let is_due = std::mem::take(&mut is_first) || !events.is_empty();
+                if is_due && sender.send(Ok(pb::EventBatch { events, forgotten: 0 })).await.is_err() {
                     return;
                 }
                 let event = tokio::select! {
@@ -146,7 +155,10 @@ impl pb::containers_server::Containers for ContainersService {
         &self,
         request: Request<pb::StopContainerRequest>,
     ) -> Reply<pb::StopContainerResponse> {
-        let pb::StopContainerRequest { task, grace_ns } = request.into_inner();
+        let call = LocalCall::new(&self.daemon, &request)?;
+        let pb::StopContainerRequest { mut task, grace_ns } = request.into_inner();
+        let name = call.authorize_container(&mut task, Action::SignalTask)?;
+        call.audit("task.stop", Some(namespace_of(&name)), &name, "");
         let executor = &self.daemon.host_services.executor;
         executor.stop(&task, Duration::from_nanos(grace_ns)).await.map_err(|error| match error {
             Error::Unknown(_) => Status::not_found(error.to_string()),
@@ -158,23 +170,53 @@ impl pb::containers_server::Containers for ContainersService {
 
     type TaskLogsStream = Stream<pb::TaskLogLine>;
 
-    async fn task_logs(&self, request: Request<pb::TaskLogsRequest>) -> Reply<Self::TaskLogsStream> {
+    async fn task_logs(&self, mut request: Request<pb::TaskLogsRequest>) -> Reply<Self::TaskLogsStream> {
         let api = self.daemon.member()?.agent().node_api();
+        let call = LocalCall::new(&self.daemon, &request)?;
+        call.authorize_container(&mut request.get_mut().task_id, Action::ReadLogs)?;
         api.task_logs(request).await
     }
 
     type EnterStream = Stream<pb::EnterOutput>;
 
     async fn enter(&self, request: Request<Streaming<pb::EnterInput>>) -> Reply<Self::EnterStream> {
-        let api = self.daemon.member()?.agent().node_api();
-        api.enter(request).await
+        let call = LocalCall::new(&self.daemon, &request)?;
+        let (member, mut input) = (self.daemon.member()?, request.into_inner());
+        let Some(pb::EnterInput { what: Some(Input::Open(mut open)) }) = input.message().await? else {
+            return Err(Status::invalid_argument("the first message must open the stream"));
+        };
+        let (action, detail) = match &open.stream_kind {
+            Some(StreamKind::Exec(exec)) => (Action::Exec, exec.args.first().cloned().unwrap_or_default()),
+            Some(StreamKind::Copy(copy)) => (Action::CopyFiles, copy.path.clone()),
+            Some(StreamKind::Forward(forward)) => (Action::PortForward, forward.port.to_string()),
+            Some(StreamKind::Attach(_)) | None => (Action::Exec, "attach".to_owned()),
+        };
+        let name = call.authorize_container(&mut open.task, action)?;
+        call.check_entry(&member, &open.task)?;
+        call.audit(action.word(), Some(namespace_of(&name)), &name, &detail);
+        member.agent().node_api().open_stream(open, input)
     }
 
     async fn ask(&self, request: Request<pb::TaskActionRequest>) -> Reply<pb::TaskActionResponse> {
-        if is_viewer(&request) && !matches!(request.get_ref().what(), What::Top | What::Stats) {
-            return Err(read_only_error());
+        let call = LocalCall::new(&self.daemon, &request)?;
+        let (member, mut query) = (self.daemon.member()?, request.into_inner());
+        let action = match query.what() {
+            What::Top | What::Stats => Action::ReadMetrics,
+            What::Unspecified | What::Pause | What::Unpause | What::Kill | What::Stop => Action::SignalTask,
+            What::Commit => Action::WriteImage,
+        };
+        let name = call.authorize_container(&mut query.task, action)?;
+        if action == Action::WriteImage {
+            call.check_entry(&member, &query.task)?;
         }
-        let api = self.daemon.member()?.agent().node_api();
+        if action != Action::ReadMetrics {
+            let verb = query.what().as_str_name().to_lowercase();
+            call.audit(&format!("task.{verb}"), Some(namespace_of(&name)), &name, "");
+        }
+        let (api, request) = (
+            member.agent().node_api(),
+            image_namespace::request(query, commit_namespace(&call.caller, &name)),
+        );
         api.ask(request).await
     }
 }

@@ -2,19 +2,23 @@
 //! The leader queries the managers, starting with the one where the command was run, and `control::images` chooses
 //! among the results.
 
-use super::control::Control;
-use crate::registry_credentials;
+use super::control::{Control, rejected};
 use crate::rpc::access::{self, Peer};
 use crate::rpc::dial::Purpose;
+use crate::{image_namespace, registry_credentials};
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use futures_util::stream::FuturesUnordered;
 use rswarm_containers::image::{Digest, NotFound, Reference, ResolvedImage, StoredImage, is_builtin};
+use rswarm_control::access::Action;
 use rswarm_control::images::{
     ImageChoice, LocalImage, PinnedImage, RegistryResponse, UnresolvedImage, resolve_image,
 };
-use rswarm_control::model::{ContainerSpec, Node, NodeStatus, Platform, Role, ServiceSpec};
+use rswarm_control::model::{
+    ContainerSpec, DEFAULT_NAMESPACE, Node, NodeStatus, Platform, Role, ServiceSpec, namespace_of,
+};
 use rswarm_control::state::State;
+use rswarm_control::{image_access, namespaces};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_client::AgentClient;
 use rswarm_proto::v1::registries_client::RegistriesClient;
@@ -38,6 +42,17 @@ pub(super) struct ResolvedImages {
     pub warnings: Vec<String>,
 }
 
+/// On whose behalf names are resolved.
+#[derive(Clone, Copy)]
+struct Lookup<'a> {
+    /// The manager where the command was run.
+    origin_node: &'a str,
+    /// The namespace whose credentials are used; `None` for the shared images.
+    namespace: Option<&'a str>,
+    /// Whether the namespace's private images are candidates.
+    includes_private: bool,
+}
+
 impl Control {
     /// The manager where a request originated: this manager, or the manager that forwarded the request.
     pub(super) fn origin_node<T>(&self, request: &Request<T>) -> String {
@@ -59,6 +74,11 @@ impl Control {
         before: Option<&ServiceSpec>,
     ) -> Result<ResolvedImages, tonic::Status> {
         let mut resolution = ResolvedImages::default();
+        let (state, caller) = (self.cluster()?.unrestricted().state(), self.caller());
+        let name = before.map_or(&spec.name, |before| &before.name).clone();
+        let includes_private = image_access::allows_private_images(&state, caller, spec);
+        let namespace = rswarm_control::images::image_namespace(&name, includes_private);
+        let lookup = Lookup { origin_node, namespace, includes_private };
         let has_chosen_platforms = spec.has_chosen_platforms();
         let task = Arc::make_mut(&mut spec.task);
         // A node must be able to run all containers of a task; the first container's platforms are used for all.
@@ -72,6 +92,14 @@ impl Control {
             {
                 continue;
             }
+            // An operator's restart keeps the image, and admission rejects a new one that is not allowed.
+            if !caller.can(Action::WriteService, namespace_of(&name))
+                || namespaces::check_image(&state, namespace_of(&name), &container.image).is_err()
+            {
+                container.image_digest = same.and_then(|same| same.image_digest.clone());
+                platforms = same.and(before).map(|before| before.task.placement.platforms.clone());
+                continue;
+            }
             container.image_digest = None;
             // An image name that was already unresolved must not block other changes to the service.
             let was_unknown = same.is_some_and(|same| same.image_digest.is_none());
@@ -81,12 +109,15 @@ impl Control {
                 Err(error) => return Err(tonic::Status::invalid_argument(error.to_string())),
             };
             if reference.digest().is_some() {
+                if same.is_none() && self.is_private_only(lookup, &reference).await {
+                    resolution.warnings.push(format!("service {name} can do more than the editors of its namespace, who may have built or changed {}", container.image));
+                }
                 // Docker clients set the platforms when they pin a digest.
                 if index == 0 && task.placement.platforms.is_empty() && spec.spelling.is_none() {
                     platforms = match before.filter(|_| same.is_some()) {
                         // Learning the platform later must not update the service.
                         Some(before) => Some(before.task.placement.platforms.clone()),
-                        None => self.find_platforms(origin_node, &container.image).await,
+                        None => self.find_platforms(lookup, &container.image).await,
                     };
                 }
                 continue;
@@ -95,7 +126,7 @@ impl Control {
             if is_builtin(&reference) {
                 continue;
             }
-            match self.choose_image(origin_node, container, &reference).await {
+            match self.choose_image(lookup, container, &reference).await {
                 Ok(ImageChoice { image, source: from, warning }) => {
                     resolution.images.push(format!("{} is {}, {from}", container.image, rswarm_control::images::short_digest(&image.digest)));
                     resolution.warnings.extend(warning);
@@ -118,6 +149,7 @@ impl Control {
         if let Some(platforms) = platforms.filter(|_| !has_chosen_platforms) {
             task.placement.platforms = platforms;
         }
+        image_access::mark_private_images(&state, caller, spec, before);
         Ok(resolution)
     }
 
@@ -134,7 +166,12 @@ impl Control {
         if is_builtin(&reference) {
             return Ok(pb::LookUpResponse::default());
         }
-        Ok(match self.choose_image(origin_node, &ContainerSpec::new(name), &reference).await {
+        let namespace =
+            image_access::select_namespace(self.caller(), Action::ReadObjects).map_err(rejected)?;
+        let state = self.cluster()?.unrestricted().state();
+        namespaces::check_image(&state, namespace.unwrap_or(DEFAULT_NAMESPACE), name).map_err(rejected)?;
+        let lookup = Lookup { origin_node, namespace, includes_private: true };
+        Ok(match self.choose_image(lookup, &ContainerSpec::new(name), &reference).await {
             Ok(ImageChoice { image: PinnedImage { digest, platforms }, .. }) => {
                 let platforms = platforms.iter().map(Into::into).collect();
                 pb::LookUpResponse { digest, platforms, ..Default::default() }
@@ -148,40 +185,81 @@ impl Control {
         })
     }
 
+    /// Checks that a manager or the registry gives a namespace the image with this digest. The error is the registry's.
+    pub(super) async fn confirm_digest(&self, namespace: &str, reference: &Reference) -> Result<(), String> {
+        let own_id = (self.local_node_id)();
+        let lookup = Lookup { origin_node: &own_id, namespace: Some(namespace), includes_private: true };
+        if self.is_on_a_manager(lookup, reference).await {
+            return Ok(());
+        }
+        match self.query_registry_via_nodes(lookup, &self.ready_managers(), reference).await {
+            RegistryResponse::Has { .. } => Ok(()),
+            RegistryResponse::Lacks(why) | RegistryResponse::None(why) => Err(why),
+        }
+    }
+
+    /// Whether a digest leads to a private image, in a lookup that ignores private names.
+    async fn is_private_only(&self, lookup: Lookup<'_>, reference: &Reference) -> bool {
+        lookup.namespace.is_some()
+            && !lookup.includes_private
+            && self.is_on_a_manager(Lookup { includes_private: true, ..lookup }, reference).await
+            && !self.is_on_a_manager(lookup, reference).await
+    }
+
+    async fn is_on_a_manager(&self, lookup: Lookup<'_>, reference: &Reference) -> bool {
+        let managers = self.ready_managers();
+        // Once its tag has moved, a built image is found only by its digest.
+        for name in [reference.to_string(), reference.digest().map(Digest::to_string).unwrap_or_default()] {
+            let found =
+                join_all(managers.iter().map(|manager| self.find_local_image(lookup, manager, &name))).await;
+            if found.iter().any(Option::is_some) {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn ready_managers(&self) -> Vec<Arc<Node>> {
+        let Ok(cluster) = self.cluster() else { return Vec::new() };
+        cluster.unrestricted().state().nodes().filter(|node| is_ready_manager(node)).cloned().collect()
+    }
+
     /// The digest that a user has given this name on another manager. Ties are broken by hostname.
-    pub(super) async fn find_on_other_managers(&self, state: &State, name: &Reference) -> Option<Digest> {
+    pub(super) async fn find_on_other_managers(
+        &self,
+        state: &State,
+        namespace: Option<&str>,
+        name: &Reference,
+    ) -> Option<Digest> {
         let (own_id, name) = ((self.local_node_id)(), name.to_string());
+        let lookup = Lookup { origin_node: &own_id, namespace, includes_private: true };
         let mut lookups = Vec::new();
         for manager in state.nodes().filter(|node| is_ready_manager(node) && node.id.to_string() != own_id) {
-            lookups.push(self.find_local_image(&own_id, manager, &name));
+            lookups.push(self.find_local_image(lookup, manager, &name));
         }
         let found = join_all(lookups).await.into_iter().flatten().filter(|local| local.by_hand);
         found.min_by(|a, b| a.manager.cmp(&b.manager))?.image.digest.parse().ok()
     }
 
     /// The platforms of an image that the originating manager has, for example because it was built there.
-    async fn find_platforms(&self, origin_node: &str, name: &str) -> Option<Vec<Platform>> {
-        let manager = self.cluster().ok()?.state().node(origin_node.parse().ok()?)?.clone();
+    async fn find_platforms(&self, lookup: Lookup<'_>, name: &str) -> Option<Vec<Platform>> {
+        let manager = self.cluster().ok()?.state().node(lookup.origin_node.parse().ok()?)?.clone();
         if !is_ready_manager(&manager) {
             return None;
         }
-        Some(self.find_local_image(origin_node, &manager, name).await?.image.platforms)
+        Some(self.find_local_image(lookup, &manager, name).await?.image.platforms)
     }
 
     async fn choose_image(
         &self,
-        origin_node: &str,
+        lookup: Lookup<'_>,
         container: &ContainerSpec,
         reference: &Reference,
     ) -> Result<ImageChoice, UnresolvedImage> {
-        let managers: Vec<Arc<Node>> = match self.cluster() {
-            Ok(cluster) => cluster.state().nodes().filter(|node| is_ready_manager(node)).cloned().collect(),
-            Err(_) => Vec::new(),
-        };
-        let held =
-            managers.iter().map(|manager| self.find_local_image(origin_node, manager, &container.image));
+        let managers = self.ready_managers();
+        let held = managers.iter().map(|manager| self.find_local_image(lookup, manager, &container.image));
         let (response, held) =
-            tokio::join!(self.query_registry_via_nodes(origin_node, &managers, reference), join_all(held));
+            tokio::join!(self.query_registry_via_nodes(lookup, &managers, reference), join_all(held));
         resolve_image(&container.image, response, held.into_iter().flatten().collect())
     }
 
@@ -189,15 +267,15 @@ impl Control {
     /// which might have different credentials or network access.
     async fn query_registry_via_nodes(
         &self,
-        origin_node: &str,
+        lookup: Lookup<'_>,
         managers: &[Arc<Node>],
         reference: &Reference,
     ) -> RegistryResponse {
-        let is_first = |manager: &&Arc<Node>| manager.id.to_string() == origin_node;
+        let is_first = |manager: &&Arc<Node>| manager.id.to_string() == lookup.origin_node;
         let mut pending: FuturesUnordered<BoxFuture<'_, RegistryResponse>> = FuturesUnordered::new();
         let mut message = RegistryResponse::None("no manager could query the registry".into());
         if let Some(first) = managers.iter().find(is_first) {
-            pending.push(self.query_registry(first, reference).boxed());
+            pending.push(self.query_registry(lookup, first, reference).boxed());
             match tokio::time::timeout(FAN_OUT_DELAY, pending.next()).await {
                 Ok(Some(response @ RegistryResponse::Has { .. })) => return response,
                 Ok(Some(response)) => message = response,
@@ -208,7 +286,7 @@ impl Control {
             managers
                 .iter()
                 .filter(|manager| !is_first(manager))
-                .map(|at| self.query_registry(at, reference).boxed()),
+                .map(|at| self.query_registry(lookup, at, reference).boxed()),
         );
         while let Some(response) = pending.next().await {
             match response {
@@ -222,7 +300,12 @@ impl Control {
         message
     }
 
-    async fn query_registry(&self, manager: &Node, reference: &Reference) -> RegistryResponse {
+    async fn query_registry(
+        &self,
+        lookup: Lookup<'_>,
+        manager: &Node,
+        reference: &Reference,
+    ) -> RegistryResponse {
         let node = manager.id.to_string();
         if node == (self.local_node_id)() {
             let Some(host_services) = (self.host_services)() else {
@@ -232,9 +315,10 @@ impl Control {
                 Ok(cluster) => registry_credentials::with_state(
                     &host_services.registries,
                     reference.registry(),
-                    &cluster.state(),
+                    &cluster.unrestricted().state(),
+                    lookup.namespace,
                 ),
-                Err(_) => host_services.registries.clone(),
+                Err(_) => registry_credentials::for_namespace(&host_services.registries, lookup.namespace),
             };
             return match host_services.images.resolve_remote(reference, &registries).await {
                 Ok(ResolvedImage { digest, platforms, host }) => RegistryResponse::Has {
@@ -252,7 +336,8 @@ impl Control {
             self.dialer().ok().and_then(|dialer| dialer.channel(&node, &manager.addr, Purpose::Calls).ok());
         let Some(channel) = channel else { return failure("is unreachable") };
         let mut registries = RegistriesClient::new(channel);
-        let request = pb::LookUpRequest { name: reference.to_string() };
+        let request =
+            image_namespace::request(pb::LookUpRequest { name: reference.to_string() }, lookup.namespace);
         match tokio::time::timeout(REGISTRY_LOOKUP_TIMEOUT, registries.look_up(request)).await {
             Ok(Ok(response)) => {
                 let pb::LookUpResponse { digest, platforms, host, why, lacks } = response.into_inner();
@@ -271,14 +356,15 @@ impl Control {
 
     /// Looks up a name in a manager's local image store. Workers are not queried, because they are not trusted to
     /// resolve names.
-    async fn find_local_image(&self, origin_node: &str, manager: &Node, name: &str) -> Option<LocalImage> {
+    async fn find_local_image(&self, lookup: Lookup<'_>, manager: &Node, name: &str) -> Option<LocalImage> {
         let node = manager.id.to_string();
+        let namespace = lookup.namespace.filter(|_| lookup.includes_private);
         let local = if node == (self.local_node_id)() {
-            let (images, name) = ((self.host_services)()?.images, name.to_owned());
+            let (images, name) = ((self.host_services)()?.images.in_namespace(namespace), name.to_owned());
             crate::background::spawn_blocking(move || images.find_stored_image(&name)).await.ok()??
         } else {
             let channel = self.dialer().ok()?.channel(&node, &manager.addr, Purpose::Calls).ok()?;
-            let request = pb::FindImageRequest { name: name.to_owned() };
+            let request = image_namespace::request(pb::FindImageRequest { name: name.to_owned() }, namespace);
             let response =
                 tokio::time::timeout(LOCAL_LOOKUP_TIMEOUT, AgentClient::new(channel).find_image(request))
                     .await;
@@ -287,12 +373,16 @@ impl Control {
             StoredImage { digest: digest.parse().ok()?, os, architecture, by_service }
         };
         let StoredImage { digest, os, architecture: arch, by_service } = local;
+        // An image that was fetched for a service in `default` is not shared.
+        if by_service && namespace != lookup.namespace {
+            return None;
+        }
         let has_platform = !os.is_empty() && !arch.is_empty();
         let platforms = has_platform.then_some(Platform { os, arch }).into_iter().collect();
         Some(LocalImage {
             manager: manager.hostname.clone(),
             image: PinnedImage { digest: digest.to_string(), platforms },
-            is_request_origin: node == origin_node,
+            is_request_origin: node == lookup.origin_node,
             by_hand: !by_service,
         })
     }

@@ -1,16 +1,17 @@
 //! Handles requests about this machine's images.
 
-use crate::host::HostServices;
+use super::local_access::LocalCall;
 use crate::rpc::{Sink, Stream, stream_from_channel};
 use anyhow::{Context, Result};
 use rswarm_containers::image::{
-    Credentials, Digest, Image, ImageConfig, LayerDetails, Platform, PullProgress, Reference,
-    RegistrySettings, is_builtin,
+    Digest, Error, Image, ImageConfig, LayerDetails, Platform, PullProgress, Reference, RegistrySettings,
+    Store, is_builtin,
 };
 use rswarm_containers::rfc3339::parse_nanos;
+use rswarm_control::image_access::listed_namespaces;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tonic::{Status, Streaming};
@@ -18,11 +19,36 @@ use tonic::{Status, Streaming};
 /// The progress of a pull or a push.
 pub type ProgressStream = Stream<pb::ImageProgress>;
 
-/// All images on this machine.
-pub async fn list(host_services: &HostServices) -> Result<Vec<pb::Image>> {
-    let store = host_services.images.clone();
-    let images = blocking(move || Ok(store.list()?)).await?;
-    Ok(images.iter().map(message).collect())
+/// The caller's images on this machine.
+pub(super) async fn list(call: LocalCall) -> Result<Vec<pb::Image>> {
+    blocking(move || {
+        let mut images: Vec<Image> = Vec::new();
+        for store in listed_stores(&call) {
+            let mut listed = store.list()?;
+            listed.retain(|image| !images.contains(image));
+            images.append(&mut listed);
+        }
+        Ok(images.iter().map(message).collect())
+    })
+    .await
+}
+
+fn listed_stores(call: &LocalCall) -> Vec<Store> {
+    listed_namespaces(&call.caller)
+        .into_iter()
+        .map(|namespace| call.host().images.in_namespace(namespace))
+        .collect()
+}
+
+/// The store in which the caller finds an image. A digest, as in a container's spec, is found in all that it sees.
+fn store_with(call: &LocalCall, name: &str) -> Result<Store> {
+    let mut stores = listed_stores(call);
+    if name.contains("sha256:") {
+        let is_visible = |store: &Store| store.namespace().is_some_and(|it| call.caller.sees_namespace(it));
+        stores.extend(call.host().images.partitions()?.into_iter().filter(is_visible));
+    }
+    let found = stores.iter().find(|store| stores.len() == 1 || store.resolve(name).is_ok());
+    Ok(found.or(stores.first()).ok_or_else(|| Error::NotFound(name.into()))?.clone())
 }
 
 fn message(image: &Image) -> pb::Image {
@@ -36,10 +62,10 @@ fn message(image: &Image) -> pb::Image {
 }
 
 /// Returns the details of the named images.
-pub async fn inspect(host_services: &HostServices, names: Vec<String>) -> Result<Vec<pb::ImageDetails>> {
-    let store = host_services.images.clone();
+pub(super) async fn inspect(call: LocalCall, names: Vec<String>) -> Result<Vec<pb::ImageDetails>> {
     blocking(move || {
         let one = |name: &String| {
+            let store = store_with(&call, name)?;
             let details = store.image_details(name)?;
             let layer = |layer: &LayerDetails| pb::ImageLayer {
                 diff_id: layer.diff_id.to_string(),
@@ -50,7 +76,7 @@ pub async fn inspect(host_services: &HostServices, names: Vec<String>) -> Result
                 image: Some(message(&details.image)),
                 repo_digests: details.image.repo_digests.iter().map(Reference::familiar_string).collect(),
                 layers: details.layers.iter().map(layer).collect(),
-                config: details.config.into(),
+                config: call.mask_image_config(store.namespace(), details.config).into(),
             })
         };
         names.iter().map(one).collect()
@@ -59,8 +85,8 @@ pub async fn inspect(host_services: &HostServices, names: Vec<String>) -> Result
 }
 
 /// Adds a name to an image.
-pub async fn tag(host_services: &HostServices, request: pb::TagImageRequest) -> Result<()> {
-    let (store, activity) = (host_services.images.clone(), host_services.activity.clone());
+pub(super) async fn tag(call: LocalCall, request: pb::TagImageRequest) -> Result<()> {
+    let (store, activity) = (call.writable_images()?, call.host().activity.clone());
     blocking(move || {
         let target: Reference = request.target.parse()?;
         anyhow::ensure!(
@@ -71,18 +97,24 @@ pub async fn tag(host_services: &HostServices, request: pb::TagImageRequest) -> 
         anyhow::ensure!(!is_builtin(&target), "`{}`: this name is reserved for rswarm", request.target);
         let image = store.resolve(&request.source)?;
         store.tag(&image, &target)?;
-        activity.record_image_event("tag", &image.id.to_string(), &target.familiar_string());
+        activity.record_image_event(
+            store.namespace(),
+            "tag",
+            &image.id.to_string(),
+            &target.familiar_string(),
+        );
+        call.audit("image.tag", store.namespace(), &target.familiar_string(), image.digest.as_str());
         Ok(())
     })
     .await
 }
 
-/// Removes images that are not needed.
-pub async fn prune(
-    host_services: &HostServices,
+/// Removes images that are not needed. A cluster admin who selects no namespace prunes all of them.
+pub(super) async fn prune(
+    call: LocalCall,
     request: pb::PruneImagesRequest,
 ) -> Result<pb::PruneImagesResponse> {
-    let (store, activity) = (host_services.images.clone(), host_services.activity.clone());
+    let (store, activity) = (call.writable_images()?, call.host().activity.clone());
     blocking(move || {
         let unwanted = |image: &Image, config: &ImageConfig| {
             let image_created_ms =
@@ -94,23 +126,27 @@ pub async fn prune(
             };
             old && request.labels.iter().all(has) && !request.excluded_labels.iter().any(has)
         };
-        let pruned = store.prune_if(request.all, unwanted)?;
-        for image in &pruned.images {
-            let id = image.id.to_string();
-            image
-                .references
-                .iter()
-                .for_each(|name| activity.record_image_event("untag", &id, &name.familiar_string()));
-            activity.record_image_event("delete", &id, &id);
+        let is_global = store.namespace().is_none() && call.caller.sees_everything();
+        let mut response = pb::PruneImagesResponse::default();
+        for store in if is_global { store.partitions()? } else { vec![store] } {
+            let pruned = store.prune_if(request.all, unwanted)?;
+            for image in &pruned.images {
+                let id = image.id.to_string();
+                for name in image.references.iter().map(Reference::familiar_string) {
+                    activity.record_image_event(store.namespace(), "untag", &id, &name);
+                    response.untagged.push(name);
+                }
+                activity.record_image_event(store.namespace(), "delete", &id, &id);
+                call.audit("image.prune", store.namespace(), &id, "");
+                response.deleted.push(id);
+            }
+            response.reclaimed_bytes += pruned.sweep_result.bytes;
+            response.deferred |= pruned.sweep_result.is_deferred;
+            response
+                .kept
+                .extend(pruned.retained.iter().map(|(image, services)| in_use_message(image, services)));
         }
-        let names = pruned.images.iter().flat_map(|image| &image.references);
-        Ok(pb::PruneImagesResponse {
-            untagged: names.map(Reference::familiar_string).collect(),
-            deleted: pruned.images.iter().map(|image| image.id.to_string()).collect(),
-            reclaimed_bytes: pruned.sweep_result.bytes,
-            deferred: pruned.sweep_result.is_deferred,
-            kept: pruned.retained.iter().map(|(image, services)| in_use_message(image, services)).collect(),
-        })
+        Ok(response)
     })
     .await
 }
@@ -126,8 +162,9 @@ fn in_use_message(image: &Image, services: &[String]) -> String {
 pub type ImageChunks = Stream<pb::ImageChunk>;
 
 /// Writes images to an archive.
-pub fn save(host_services: &HostServices, names: Vec<String>) -> ImageChunks {
-    let store = host_services.images.clone();
+pub(super) fn save(call: LocalCall, names: Vec<String>) -> Result<ImageChunks> {
+    let store = call.writable_images()?;
+    call.audit("image.save", store.namespace(), &names.join(", "), "");
     let (sender, receiver) = mpsc::channel(4);
     // Runs until the archive is complete or the client disconnects.
     crate::background::spawn_blocking(move || {
@@ -136,7 +173,7 @@ pub fn save(host_services: &HostServices, names: Vec<String>) -> ImageChunks {
             let _ = sender.blocking_send(Err(Status::failed_precondition(error.to_string())));
         }
     });
-    stream_from_channel(receiver)
+    Ok(stream_from_channel(receiver))
 }
 
 const CHUNK_BYTES: usize = 256 << 10;
@@ -160,17 +197,17 @@ impl std::io::Write for ChunkWriter {
 }
 
 /// Pulls an image and streams the progress. The last message carries the digest.
-pub fn pull(host_services: &HostServices, request: &pb::PullImageRequest) -> Result<ProgressStream> {
+pub(super) fn pull(call: LocalCall, request: &pb::PullImageRequest) -> Result<ProgressStream> {
     let reference: Reference = request.reference.parse()?;
     let platform = match &*request.platform {
         "" => Platform::host(),
         value => value.parse()?,
     };
-    let registries = registry_settings(host_services, &reference, &request.credentials)?;
-    let host_services = host_services.clone();
+    let store = call.writable_images()?;
+    let registries = call.registries_for(store.namespace(), &reference, &request.credentials)?;
     let (sender, receiver) = mpsc::channel(64);
     crate::background::spawn(async move {
-        let existing = host_services.images.resolve(&reference.to_string()).ok();
+        let existing = store.resolve(&reference.to_string()).ok();
         let (sizes, steps) = (Mutex::new(BTreeMap::new()), sender.clone());
         // A slow client misses progress updates, but never the last one.
         let report = |progress| {
@@ -178,9 +215,20 @@ pub fn pull(host_services: &HostServices, request: &pb::PullImageRequest) -> Res
                 let _ = steps.try_send(Ok(step));
             }
         };
-        let last = match host_services.images.pull_for(&platform, &reference, &registries, report).await {
+        let pulled = async {
+            confirm_access(&store, &reference, &registries).await?;
+            anyhow::Ok(store.pull_for(&platform, &reference, &registries, report).await?)
+        };
+        let last = match pulled.await {
             Ok(image) => {
-                host_services.activity.record_image_event(
+                call.audit(
+                    "image.pull",
+                    store.namespace(),
+                    &reference.familiar_string(),
+                    image.digest.as_str(),
+                );
+                call.host().activity.record_image_event(
+                    store.namespace(),
                     "pull",
                     &reference.familiar_string(),
                     &reference.familiar_string(),
@@ -203,10 +251,10 @@ pub fn pull(host_services: &HostServices, request: &pb::PullImageRequest) -> Res
 
 /// Pushes an image to its registry and streams the progress. The last message carries the digest, and the manifest's
 /// size as the total.
-pub fn push(host_services: &HostServices, request: &pb::PushImageRequest) -> Result<ProgressStream> {
+pub(super) fn push(call: LocalCall, request: &pb::PushImageRequest) -> Result<ProgressStream> {
     let reference: Reference = request.reference.parse()?;
-    let registries = registry_settings(host_services, &reference, &request.credentials)?;
-    let host_services = host_services.clone();
+    let store = call.writable_images()?;
+    let registries = call.registries_for(store.namespace(), &reference, &request.credentials)?;
     let (sender, receiver) = mpsc::channel(64);
     crate::background::spawn(async move {
         let (sizes, steps) = (Mutex::new(BTreeMap::new()), sender.clone());
@@ -215,9 +263,17 @@ pub fn push(host_services: &HostServices, request: &pb::PushImageRequest) -> Res
                 let _ = steps.try_send(Ok(step));
             }
         };
-        let pushed = host_services.images.push(&reference, &registries, report).await;
+        let pushed = store.push(&reference, &registries, report).await;
         let name = reference.familiar_string();
-        let last = match pushed.inspect(|_| host_services.activity.record_image_event("push", &name, &name)) {
+        call.audit(
+            "image.push",
+            store.namespace(),
+            &name,
+            pushed.as_ref().map_or("failed", |it| it.digest.as_str()),
+        );
+        let last = match pushed
+            .inspect(|_| call.host().activity.record_image_event(store.namespace(), "push", &name, &name))
+        {
             Ok(pushed) => Ok(pb::ImageProgress {
                 status: "Pushed".into(),
                 digest: pushed.digest.to_string(),
@@ -232,17 +288,16 @@ pub fn push(host_services: &HostServices, request: &pb::PushImageRequest) -> Res
     Ok(stream_from_channel(receiver))
 }
 
-/// The registry settings, with the request's credentials if it has any.
-pub(super) fn registry_settings(
-    host_services: &HostServices,
+/// Checks that the registry gives a namespace the image with a digest. A pull would copy it from any node that has it.
+pub(super) async fn confirm_access(
+    store: &Store,
     reference: &Reference,
-    credentials: &[u8],
-) -> Result<Arc<RegistrySettings>> {
-    if credentials.is_empty() {
-        return Ok(host_services.registries.clone());
+    registries: &RegistrySettings,
+) -> Result<()> {
+    if store.namespace().is_some() && reference.digest().is_some() && !is_builtin(reference) {
+        store.resolve_remote(reference, registries).await?;
     }
-    let credentials = Credentials::from_json(credentials)?;
-    Ok(Arc::new(host_services.registries.with_request_credentials(reference.registry(), credentials)))
+    Ok(())
 }
 
 /// Docker's status strings for the progress of a layer.
@@ -305,17 +360,18 @@ fn to_progress(
 }
 
 /// Loads the images of an archive, and returns their names.
-pub async fn load(
-    host_services: &HostServices,
-    chunks: Streaming<pb::LoadImageChunk>,
-) -> Result<Vec<String>> {
+pub(super) async fn load(call: LocalCall, chunks: Streaming<pb::LoadImageChunk>) -> Result<Vec<String>> {
     let bytes = chunks.map(|chunk| chunk.map(|chunk| chunk.data).map_err(std::io::Error::other));
     let reader = tokio_util::io::StreamReader::new(bytes);
     let reader = tokio_util::io::SyncIoBridge::new(Box::pin(reader));
-    let store = host_services.images.clone();
-    let loaded = blocking(move || Ok(store.load(reader)?)).await?;
-    for id in loaded.iter().map(|loaded| loaded.image.id.to_string()) {
-        host_services.activity.record_image_event("load", &id, &id);
+    let store = call.writable_images()?;
+    let loader = store.clone();
+    let loaded = blocking(move || Ok(loader.load(reader)?)).await?;
+    for loaded in &loaded {
+        let id = loaded.image.id.to_string();
+        call.host().activity.record_image_event(store.namespace(), "load", &id, &id);
+        let names: Vec<_> = loaded.references.iter().map(Reference::familiar_string).collect();
+        call.audit("image.load", store.namespace(), &names.join(", "), loaded.image.digest.as_str());
     }
     Ok(loaded
         .into_iter()
@@ -327,15 +383,12 @@ pub async fn load(
 }
 
 /// Removes an image name, and deletes the image if that was its last name.
-pub async fn remove(
-    host_services: &HostServices,
-    name: String,
-    force: bool,
-) -> Result<pb::RemoveImageResponse> {
-    let (store, activity) = (host_services.images.clone(), host_services.activity.clone());
+pub(super) async fn remove(call: LocalCall, name: String, force: bool) -> Result<pb::RemoveImageResponse> {
+    let (store, activity) = (call.writable_images()?, call.host().activity.clone());
     blocking(move || {
         let image = store.resolve(&name)?;
         store.remove(&name, force)?;
+        call.audit("image.remove", store.namespace(), &name, image.digest.as_str());
         let gone = store.list()?.iter().all(|left| left.digest != image.digest);
         let untagged = match name.parse::<Reference>() {
             Ok(reference) if image.references.contains(&reference) && !gone => {
@@ -344,26 +397,11 @@ pub async fn remove(
             _ => image.references.iter().map(Reference::familiar_string).collect(),
         };
         let deleted = if gone { vec![image.id.to_string()] } else { Vec::new() };
-        untagged.iter().for_each(|name| activity.record_image_event("untag", &image.id.to_string(), name));
-        deleted.iter().for_each(|id| activity.record_image_event("delete", id, id));
+        untagged.iter().for_each(|name| {
+            activity.record_image_event(store.namespace(), "untag", &image.id.to_string(), name)
+        });
+        deleted.iter().for_each(|id| activity.record_image_event(store.namespace(), "delete", id, id));
         Ok(pb::RemoveImageResponse { untagged, deleted })
-    })
-    .await
-}
-
-/// Stores credentials after the registry has accepted them.
-pub async fn login(host_services: &HostServices, request: pb::LoginRequest) -> Result<pb::LoginResponse> {
-    let pb::LoginRequest { registry, username, password } = request;
-    let registry = host_services.registries.login(&registry, &username, &password).await?;
-    Ok(pb::LoginResponse { registry })
-}
-
-/// Removes stored credentials.
-pub async fn logout(host_services: &HostServices, request: pb::LogoutRequest) -> Result<pb::LogoutResponse> {
-    let registries = host_services.registries.clone();
-    blocking(move || {
-        let (registry, existing) = registries.logout(&request.registry)?;
-        Ok(pb::LogoutResponse { registry, known: existing })
     })
     .await
 }

@@ -6,13 +6,13 @@ mod membership;
 pub use membership::request_join;
 pub(super) use membership::{addresses, availability, clean_up_membership, root_tokens, session};
 
+use super::local_access::LocalCall;
 use super::status::status;
 use super::{backup, images, logins, volumes};
 use crate::doctor;
 use crate::host::HostServices;
 use crate::membership::{Daemon, Membership};
 use crate::rpc::Reply;
-use crate::rpc::container_access::is_viewer;
 use anyhow::{Context, Result, bail};
 use rswarm_proto::errors;
 use rswarm_proto::v1 as pb;
@@ -40,6 +40,10 @@ impl Local {
         &self.daemon.host_services
     }
 
+    fn call<T>(&self, request: &Request<T>) -> Result<LocalCall, Status> {
+        LocalCall::new(&self.daemon, request)
+    }
+
     /// Fails if this machine is already in a cluster.
     pub(super) fn require_no_cluster(&self) -> Result<()> {
         match self.daemon.membership() {
@@ -47,6 +51,7 @@ impl Local {
             Membership::Active(_) => bail!(
                 "this node is already part of a cluster: use `rswarm leave` to leave it before creating or joining another"
             ),
+            Membership::Locked => bail!("this node is a locked manager of a cluster: run `rswarm unlock`"),
             Membership::Failed(why) => bail!(
                 "this node is already part of a cluster, but cannot participate in it ({why}): fix the problem, or \
                  leave the cluster with `rswarm leave --force`"
@@ -73,6 +78,7 @@ impl pb::local_server::Local for Local {
     type BackupStream = backup::BackupStream;
 
     async fn backup(&self, request: Request<pb::BackupRequest>) -> Reply<backup::BackupStream> {
+        self.call(&request)?.audit("cluster.backup", None, "", "");
         backup::stream_backup(&self.daemon, request.into_inner()).await.map(Response::new)
     }
 
@@ -111,14 +117,14 @@ impl pb::local_server::Local for Local {
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
-        let request = request.into_inner();
+        let (caller, request) = (self.call(&request)?.caller, request.into_inner());
         if let Some(member) = self.daemon.member().ok().filter(|_| !request.brief) {
             // A port may have failed to open a moment ago. A busy overlay must not hold up the status.
             let _ = tokio::time::timeout(Duration::from_millis(200), member.check_networking()).await;
         }
         // In a large cluster, computing the impact of each node's failure takes a while.
         let daemon = self.daemon.clone();
-        let response = crate::background::spawn_blocking(move || status(&daemon, request)).await;
+        let response = crate::background::spawn_blocking(move || status(&daemon, &caller, request)).await;
         response
             .map(Response::new)
             .map_err(|error| Status::internal(format!("cannot determine the status: {error}")))
@@ -134,15 +140,15 @@ impl pb::local_server::Local for Local {
         checks.map(Response::new).map_err(error_status)
     }
 
-    async fn list_images(&self, _: Request<pb::ListImagesRequest>) -> Reply<pb::ListImagesResponse> {
-        let images = images::list(self.host()).await.map_err(error_status)?;
+    async fn list_images(&self, request: Request<pb::ListImagesRequest>) -> Reply<pb::ListImagesResponse> {
+        let images = images::list(self.call(&request)?).await.map_err(error_status)?;
         Ok(Response::new(pb::ListImagesResponse { images }))
     }
 
     type PullImageStream = images::ProgressStream;
 
     async fn pull_image(&self, request: Request<pb::PullImageRequest>) -> Reply<images::ProgressStream> {
-        let steps = images::pull(self.host(), &request.into_inner()).map_err(error_status)?;
+        let steps = images::pull(self.call(&request)?, &request.into_inner()).map_err(error_status)?;
         Ok(Response::new(steps))
     }
 
@@ -150,7 +156,8 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<Streaming<pb::LoadImageChunk>>,
     ) -> Reply<pb::LoadImageResponse> {
-        let references = images::load(self.host(), request.into_inner()).await.map_err(error_status)?;
+        let references =
+            images::load(self.call(&request)?, request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::LoadImageResponse { references }))
     }
 
@@ -158,49 +165,51 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<pb::InspectImagesRequest>,
     ) -> Reply<pb::InspectImagesResponse> {
-        let is_viewer = is_viewer(&request);
-        let mut images =
-            images::inspect(self.host(), request.into_inner().names).await.map_err(error_status)?;
-        images.iter_mut().filter(|_| is_viewer).for_each(super::hidden::mask_image);
+        let images =
+            images::inspect(self.call(&request)?, request.into_inner().names).await.map_err(error_status)?;
         Ok(Response::new(pb::InspectImagesResponse { images }))
     }
 
     async fn tag_image(&self, request: Request<pb::TagImageRequest>) -> Reply<pb::TagImageResponse> {
-        images::tag(self.host(), request.into_inner()).await.map_err(error_status)?;
+        images::tag(self.call(&request)?, request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::TagImageResponse {}))
     }
 
     async fn prune_images(&self, request: Request<pb::PruneImagesRequest>) -> Reply<pb::PruneImagesResponse> {
-        images::prune(self.host(), request.into_inner()).await.map(Response::new).map_err(error_status)
+        images::prune(self.call(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(error_status)
     }
 
     type SaveImagesStream = images::ImageChunks;
 
     async fn save_images(&self, request: Request<pb::SaveImagesRequest>) -> Reply<images::ImageChunks> {
-        Ok(Response::new(images::save(self.host(), request.into_inner().names)))
+        images::save(self.call(&request)?, request.into_inner().names)
+            .map(Response::new)
+            .map_err(error_status)
     }
 
     type PushImageStream = images::ProgressStream;
 
     async fn push_image(&self, request: Request<pb::PushImageRequest>) -> Reply<images::ProgressStream> {
-        images::push(self.host(), &request.into_inner()).map(Response::new).map_err(error_status)
+        images::push(self.call(&request)?, &request.into_inner()).map(Response::new).map_err(error_status)
     }
 
     async fn create_volume(&self, request: Request<pb::CreateVolumeRequest>) -> Reply<pb::Volume> {
-        volumes::create(self.host(), request.into_inner()).await.map(Response::new).map_err(error_status)
+        volumes::create(self.call(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(error_status)
     }
 
     async fn list_volumes(&self, request: Request<pb::ListVolumesRequest>) -> Reply<pb::ListVolumesResponse> {
-        let is_viewer = is_viewer(&request);
+        let call = self.call(&request)?;
         let pb::ListVolumesRequest { names, sizes } = request.into_inner();
-        let mut volumes = volumes::list(self.host(), names).await.map_err(error_status)?;
+        let mut volumes = volumes::list(call, names).await.map_err(error_status)?;
         if sizes {
             volumes::add_sizes(&mut volumes).await;
         }
-        volumes
-            .iter_mut()
-            .filter(|_| is_viewer)
-            .for_each(|it| super::hidden::mask_volume_options(&mut it.options));
         Ok(Response::new(pb::ListVolumesResponse { volumes }))
     }
 
@@ -208,7 +217,7 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<pb::RemoveVolumeRequest>,
     ) -> Reply<pb::RemoveVolumeResponse> {
-        volumes::remove(self.host(), request.into_inner()).await.map_err(error_status)?;
+        volumes::remove(self.call(&request)?, request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::RemoveVolumeResponse {}))
     }
 
@@ -218,7 +227,7 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<Streaming<pb::ImportVolumeChunk>>,
     ) -> Reply<Self::ImportVolumeStream> {
-        let imported = super::volume_import::import(self.host().volumes.clone(), request.into_inner()).await;
+        let imported = super::volume_import::import(self.call(&request)?, request.into_inner()).await;
         imported.map(Response::new).map_err(error_status)
     }
 
@@ -226,7 +235,7 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<pb::SnapshotVolumeRequest>,
     ) -> Reply<pb::SnapshotVolumeResponse> {
-        volumes::snapshot(self.host(), request.into_inner()).await.map_err(error_status)?;
+        volumes::snapshot(self.call(&request)?, request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::SnapshotVolumeResponse {}))
     }
 
@@ -234,7 +243,7 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<pb::SnapshotVolumeRequest>,
     ) -> Reply<pb::SnapshotVolumeResponse> {
-        volumes::remove_snapshot(self.host(), request.into_inner()).await.map_err(error_status)?;
+        volumes::remove_snapshot(self.call(&request)?, request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::SnapshotVolumeResponse {}))
     }
 
@@ -242,26 +251,34 @@ impl pb::local_server::Local for Local {
         &self,
         request: Request<pb::SnapshotVolumeRequest>,
     ) -> Reply<pb::SnapshotVolumeResponse> {
-        volumes::restore(self.host(), request.into_inner()).await.map_err(error_status)?;
+        volumes::restore(self.call(&request)?, request.into_inner()).await.map_err(error_status)?;
         Ok(Response::new(pb::SnapshotVolumeResponse {}))
     }
 
     async fn login(&self, request: Request<pb::LoginRequest>) -> Reply<pb::LoginResponse> {
-        images::login(self.host(), request.into_inner()).await.map(Response::new).map_err(error_status)
+        logins::login(&self.call(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(error_status)
     }
 
     async fn logout(&self, request: Request<pb::LogoutRequest>) -> Reply<pb::LogoutResponse> {
-        images::logout(self.host(), request.into_inner()).await.map(Response::new).map_err(error_status)
+        logins::logout(&self.call(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(error_status)
     }
 
     async fn share_logins(&self, request: Request<pb::ShareLoginsRequest>) -> Reply<pb::ShareLoginsResponse> {
-        let registries = logins::share_credentials(&self.daemon, &request.into_inner().images).await?;
+        let registries = logins::share_credentials(&self.call(&request)?, &request.into_inner().images)
+            .await
+            .map_err(error_status)?;
         Ok(Response::new(pb::ShareLoginsResponse { registries }))
     }
 
     async fn remove_image(&self, request: Request<pb::RemoveImageRequest>) -> Reply<pb::RemoveImageResponse> {
-        let pb::RemoveImageRequest { reference, force } = request.into_inner();
-        images::remove(self.host(), reference, force).await.map(Response::new).map_err(error_status)
+        let pb::RemoveImageRequest { reference, force } = request.get_ref().clone();
+        images::remove(self.call(&request)?, reference, force).await.map(Response::new).map_err(error_status)
     }
 }
 

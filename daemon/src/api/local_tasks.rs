@@ -1,7 +1,9 @@
 //! The tasks actually running on this node. Without a leader, container exits are not recorded in the replicated state.
 
 use crate::member::Member;
+use rswarm_containers::executor::NAME_LABEL;
 use rswarm_containers::executor::State as ContainerState;
+use rswarm_control::access::Caller;
 use rswarm_control::model::Desired;
 use rswarm_control::model::Observed;
 use rswarm_control::state::{Change, Proposal, Report, State};
@@ -26,9 +28,11 @@ pub(super) fn with_local_reports(state: Arc<State>, member: &Member) -> Arc<Stat
 
 /// This node's running containers, and its assigned tasks that are not running. Assigned tasks are unknown on a
 /// worker that has not heard from a leader since its daemon started.
-pub(super) fn summarize_local_tasks(member: &Member) -> pb::LocalTasks {
+pub(super) fn summarize_local_tasks(member: &Member, caller: &Caller) -> pb::LocalTasks {
     let containers = member.host_services().executor.list().into_iter();
     let containers = containers.filter(|one| !rswarm_builder::is_step(&one.id));
+    let containers =
+        containers.filter(|one| caller.sees(one.labels.get(NAME_LABEL).map_or("", String::as_str)));
     let running: BTreeSet<String> =
         containers.filter(|one| matches!(one.state, ContainerState::Running(_))).map(|one| one.id).collect();
     let wanted: Vec<_> = match member.manager() {
@@ -51,7 +55,8 @@ pub(super) fn summarize_local_tasks(member: &Member) -> pb::LocalTasks {
     let completed: BTreeSet<_> = task_reports(member).filter(is_complete).map(|report| report.task).collect();
     let is_job_done = |id| completed.contains(id) && is_job(member, *id);
     let stopped = wanted.iter().filter(|(id, _)| !running.contains(&id.to_string()) && !is_job_done(id));
-    let mut stopped: Vec<String> = stopped.map(|(_, name)| name.clone()).collect();
+    let mut stopped: Vec<String> =
+        stopped.map(|(_, name)| name.clone()).filter(|name| caller.sees(name)).collect();
     stopped.sort();
     pb::LocalTasks { running: u32::try_from(running.len()).unwrap_or(u32::MAX), stopped }
 }

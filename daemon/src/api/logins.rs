@@ -1,48 +1,85 @@
-//! Stores this machine's registry credentials in the cluster. The daemon sends them directly to the leader, so that no
-//! call ever returns a password.
+//! Registry logins. Those of cluster admins stay on this machine unless they are shared, and all others belong to a
+//! namespace. The daemon sends them directly to the leader, so that no call ever returns a password.
 
-use super::control::Control;
-use crate::membership::Daemon;
-use crate::rpc::forward;
+use super::local_access::LocalCall;
+use crate::background::spawn_blocking;
+use anyhow::Result;
+use hyper_util::rt::TokioIo;
+use rswarm_containers::image::normalize_host;
+use rswarm_control::access::Action;
 use rswarm_control::images::registry_host;
+use rswarm_control::model::{DEFAULT_NAMESPACE, Identity, qualify};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::control_client::ControlClient;
-use rswarm_proto::v1::control_server::ControlServer;
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use tonic::Status;
-use tower::Layer as _;
+use tonic::Code;
+use tonic::transport::{Channel, Endpoint};
+
+const KIND: i32 = pb::ContentKind::Credential as i32;
+
+/// Stores credentials after the registry has accepted them.
+pub(super) async fn login(call: &LocalCall, request: pb::LoginRequest) -> Result<pb::LoginResponse> {
+    let (pb::LoginRequest { registry, username, password }, registries) = (request, &call.host().registries);
+    let Some(namespace) = call.image_namespace(Action::WriteContent)? else {
+        let registry = registries.login(&registry, &username, &password).await?;
+        call.audit("registry.login", None, &registry, "");
+        return Ok(pb::LoginResponse { registry });
+    };
+    let registry = normalize_host(&registry)?;
+    if let Some(state) = call.state_for_check("log in to registries")? {
+        rswarm_control::image_access::check_login(&state, namespace, &registry)
+            .map_err(super::control::rejected)?;
+    }
+    registries.verify_login(&registry, &username, &password).await?;
+    let credentials = serde_json::json!({ "username": username, "password": password });
+    store(call, qualify(namespace, &registry), credentials.to_string().into()).await?;
+    Ok(pb::LoginResponse { registry })
+}
+
+/// Removes stored credentials.
+pub(super) async fn logout(call: &LocalCall, request: pb::LogoutRequest) -> Result<pb::LogoutResponse> {
+    let Some(namespace) = call.image_namespace(Action::WriteContent)? else {
+        let registries = call.host().registries.clone();
+        let (registry, known) = spawn_blocking(move || registries.logout(&request.registry)).await??;
+        call.audit("registry.logout", None, &registry, "");
+        return Ok(pb::LogoutResponse { registry, known });
+    };
+    call.state_for_check("log out of registries")?;
+    let registry = normalize_host(&request.registry)?;
+    let request = pb::RemoveContentRequest { kind: KIND, content: qualify(namespace, &registry) };
+    let known = match control_client(call).remove_content(request).await {
+        Err(status) if status.code() == Code::NotFound => false,
+        removed => removed.map(|_| true)?,
+    };
+    Ok(pb::LogoutResponse { registry, known })
+}
 
 /// Stores this machine's credentials for the registries of these images in the cluster. Returns the registries that
 /// had credentials.
-pub(super) async fn share_credentials(
-    daemon: &Arc<Daemon>,
-    images: &[String],
-) -> Result<Vec<String>, Status> {
-    let registries: BTreeSet<String> = images.iter().map(|image| registry_host(image).to_owned()).collect();
+pub(super) async fn share_credentials(call: &LocalCall, images: &[String]) -> Result<Vec<String>> {
     let mut shared = Vec::new();
+    // The logins of all others are in the cluster already.
+    if !call.caller.is_cluster_admin() {
+        return Ok(shared);
+    }
+    let namespace = call.image_namespace(Action::WriteContent)?.unwrap_or(DEFAULT_NAMESPACE);
+    let registries: BTreeSet<String> = images.iter().map(|image| registry_host(image).to_owned()).collect();
     for registry in registries {
-        let (settings, host) = (daemon.host_services.registries.clone(), registry.clone());
+        let (settings, host) = (call.host().registries.clone(), registry.clone());
         // This may run a credential helper.
-        let found = crate::background::spawn_blocking(move || settings.stored_login(&host)).await;
-        if let Some(credentials) = found.map_err(|error| Status::internal(error.to_string()))? {
-            store(daemon, &registry, credentials).await?;
+        if let Some(credentials) = spawn_blocking(move || settings.stored_login(&host)).await? {
+            store(call, qualify(namespace, &registry), credentials).await?;
             shared.push(registry);
         }
     }
     Ok(shared)
 }
 
-async fn store(daemon: &Arc<Daemon>, registry: &str, credentials: Vec<u8>) -> Result<(), Status> {
-    let owner = daemon.clone();
-    let control = ControlServer::new(Control::new(Arc::new(move || owner.member().ok())));
-    // Forward these calls to the leader, like CLI calls.
-    let mut cluster = ControlClient::new(forward::layer(daemon.clone()).layer(control));
-    let kind = pb::ContentKind::Credential.into();
+async fn store(call: &LocalCall, name: String, credentials: Vec<u8>) -> Result<()> {
+    let (mut cluster, kind) = (control_client(call), KIND);
     let added = cluster.add_payload(pb::AddPayloadRequest { bytes: credentials.into() }).await?;
     let payload = added.into_inner().payload;
     let existing = cluster.list_contents(pb::ListContentsRequest { kind, ..Default::default() }).await?;
-    let name = registry.to_owned();
     if existing.into_inner().contents.iter().any(|existing| existing.name == name) {
         let request = pb::UpdateContentRequest { kind, content: name, payload, ..Default::default() };
         cluster.update_content(request).await?;
@@ -51,4 +88,13 @@ async fn store(daemon: &Arc<Daemon>, registry: &str, credentials: Vec<u8>) -> Re
         cluster.create_content(request).await?;
     }
     Ok(())
+}
+
+/// A client with the caller's identity, which uses stored names.
+fn control_client(call: &LocalCall) -> ControlClient<Channel> {
+    let identity = Identity { home_namespace: String::new(), ..call.caller.identity.clone() };
+    let connector = call.daemon.connector.clone();
+    let connect =
+        tower::service_fn(move |_| std::future::ready(connector.connect(identity.clone()).map(TokioIo::new)));
+    ControlClient::new(Endpoint::from_static("http://rswarm.local").connect_with_connector_lazy(connect))
 }

@@ -5,45 +5,53 @@ use crate::clock;
 use crate::identity::ca;
 use crate::member::Member;
 use crate::supervisor;
+use rswarm_control::access::Caller;
 use rswarm_control::conditions;
-use rswarm_control::model::Node;
+use rswarm_control::model::{ALL_NAMESPACES, Node};
 use rswarm_control::problems::{self, Kind, Problem, Problems, Severity, Subject};
+use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
 use rswarm_proto::v1 as pb;
 
 /// All problems, worst first. `messages` are this node's membership problems, worst first; `leaderless` is when the
-/// node lost the leader.
+/// node lost the leader; `state` is the caller's view, on a manager.
 pub(super) fn collect_problems(
     member: &Member,
+    caller: &Caller,
+    state: Option<&State>,
     messages: &[String],
     leaderless: Option<Timestamp>,
 ) -> Problems {
     let me = || Subject::Node(crate::machine::hostname(), member.node);
-    let mut all: Vec<Problem> = supervisor::panics().iter().map(|panic| panic_problem(me(), panic)).collect();
+    // The messages of panics and local conditions may name the objects of any namespace.
+    let is_global = caller.role_in(ALL_NAMESPACES).is_some();
+    let mut all: Vec<Problem> =
+        supervisor::panics().iter().filter(|_| is_global).map(|panic| panic_problem(me(), panic)).collect();
     all.extend(certificate_expiry_problem(me(), &member.identity().cert_pem));
-    if let Some(manager) = member.manager() {
-        let state = manager.cluster().state();
+    if let Some(state) = state {
         all.extend(
             state
                 .cluster()
                 .and_then(|cluster| certificate_expiry_problem(Subject::Cluster, &cluster.ca_cert_pem)),
         );
-        let (usable, unusable) = crate::host_certificates::load_all(&state);
+        let (usable, unusable) = crate::host_certificates::load_all(state);
         all.extend(problems::user_certificate_problems(&usable, clock::now()));
         all.extend(
             unusable.iter().map(|(secret, reason)| problems::unusable_certificate_problem(secret, reason)),
         );
-        all.extend(problems::route_problems(&state, &usable, clock::now()));
+        all.extend(problems::route_problems(state, &usable, clock::now()));
         // Skip this node's recorded conditions; the current ones are added below.
         let is_own_condition =
-            |problem: &Problem| problem.kind >= Kind::Disk && problem.subject.id() == me().id();
-        let recorded = problems::collect_problems(&state, clock::cluster_time_after(state.cluster_time()));
+            |problem: &Problem| is_global && problem.kind >= Kind::Disk && problem.subject.id() == me().id();
+        let recorded = problems::collect_problems(state, clock::cluster_time_after(state.cluster_time()));
         all.extend(recorded.into_iter().filter(|problem| !is_own_condition(problem)));
         all.extend(
             state.nodes().filter(|node| node.id != member.node).filter_map(|node| remote_panic_problem(node)),
         );
     }
-    all.extend(local_conditions(member, me(), leaderless.is_none()));
+    if is_global {
+        all.extend(local_conditions(member, me(), leaderless.is_none()));
+    }
     let messages = messages.iter().map(|message| membership_problem(me(), message, leaderless)).collect();
     with_membership_problems(messages, Problems::from_unsorted(all))
 }

@@ -1,11 +1,15 @@
 //! Resolves image names at their registry for the leader and for clients on this machine, with this manager's
 //! credentials or the cluster's.
 
+use super::control::rejected;
 use crate::host::HostServices;
 use crate::manager::Manager;
-use crate::registry_credentials;
-use crate::rpc::Reply;
+use crate::rpc::{Reply, access};
+use crate::{image_namespace, registry_credentials};
 use rswarm_containers::image::{NotFound, Reference, ResolvedImage};
+use rswarm_control::access::Action;
+use rswarm_control::model::DEFAULT_NAMESPACE;
+use rswarm_control::{image_access, namespaces};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::registries_server::{Registries, RegistriesServer};
 use std::sync::Arc;
@@ -28,14 +32,31 @@ pub fn server(
 #[tonic::async_trait]
 impl Registries for RegistryService {
     async fn look_up(&self, request: Request<pb::LookUpRequest>) -> Reply<pb::LookUpResponse> {
+        let caller = access::caller(&request)?;
+        let of_leader = image_namespace::of(&request).filter(|_| caller.is_cluster_admin());
+        let namespace = of_leader
+            .as_deref()
+            .or(image_access::select_namespace(&caller, Action::WriteImage).map_err(rejected)?);
         let name: Result<Reference, _> = request.into_inner().name.parse();
         let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let HostServices { images, registries, .. } = &self.host_services;
         let registries = match (self.manager)() {
             Some(manager) => {
-                registry_credentials::with_state(registries, name.registry(), &manager.cluster().state())
+                let state = manager.cluster().state();
+                namespaces::check_image(
+                    &state,
+                    namespace.unwrap_or(DEFAULT_NAMESPACE),
+                    &name.familiar_string(),
+                )
+                .map_err(rejected)?;
+                registry_credentials::with_state(registries, name.registry(), &state, namespace)
             }
-            None => registries.clone(),
+            None if caller.is_cluster_admin() => registry_credentials::for_namespace(registries, namespace),
+            None => {
+                return Err(Status::permission_denied(
+                    "a worker contacts registries only for cluster admins: connect to a manager",
+                ));
+            }
         };
         let response = match images.resolve_remote(&name, &registries).await {
             Ok(ResolvedImage { digest, platforms, host }) => {

@@ -25,6 +25,7 @@ fn keep_digests(spec: &mut ServiceSpec, before: &ServiceSpec) {
     for (container, same) in task.containers.iter_mut().zip(&before.task.containers) {
         if container.image == same.image && container.image_digest.is_none() && same.image_digest.is_some() {
             container.image_digest.clone_from(&same.image_digest);
+            container.uses_private_images = same.uses_private_images;
             // The platforms belong to the image with that digest.
             task.placement.platforms.clone_from(&before.task.placement.platforms);
         }

@@ -10,6 +10,7 @@ use crate::manager::leader_hint;
 use crate::member::{FORCE_LEAVE_HINT, Member};
 use crate::membership::{Daemon, Membership};
 use rswarm_containers::wall_clock;
+use rswarm_control::access::{Caller, view};
 use rswarm_control::model::{Availability, NodeStatus, Role};
 use rswarm_control::problems::Kind;
 use rswarm_control::state::State;
@@ -31,7 +32,7 @@ fn unix_millis_ago(time: Duration) -> u64 {
 
 /// Handles `rswarm status`. A `brief` response omits problems and headroom, which are slow to compute in a large
 /// cluster.
-pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusResponse {
+pub(super) fn status(daemon: &Daemon, caller: &Caller, request: pb::StatusRequest) -> pb::StatusResponse {
     let pb::StatusRequest { brief, without_headroom } = request;
     let mut response = pb::StatusResponse {
         hostname: crate::machine::hostname(),
@@ -49,6 +50,15 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
     let member = match daemon.membership() {
         Membership::Inactive => {
             response.state = pb::status_response::State::Inactive.into();
+            return response;
+        }
+        Membership::Locked => {
+            (response.state, response.locked) = (pb::status_response::State::Error.into(), true);
+            response.error = "this manager is locked: run `rswarm unlock` on it".into();
+            response.problems.push("this manager is locked, so it does not vote and counts as down".into());
+            response
+                .remedies
+                .push("run `rswarm unlock`; `rswarm unlock-key` on another manager prints the key".into());
             return response;
         }
         Membership::Failed(why) => {
@@ -88,12 +98,19 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
         Some(manager) => {
             let state = manager.cluster().state();
             response.level = state.feature_level();
-            manager_status(&member, manager, &mut response, daemon.started_at);
+            manager_status(&member, manager, caller, &mut response, daemon.started_at);
             if !brief && !without_headroom {
-                response.spare = Some(
-                    (&headroom::compute_headroom(&state, clock::cluster_time_after(state.cluster_time())))
-                        .into(),
-                );
+                // The tasks of all namespaces compete for the nodes.
+                let mut headroom =
+                    headroom::compute_headroom(&state, clock::cluster_time_after(state.cluster_time()));
+                headroom.intolerable_losses.retain_mut(|loss| {
+                    loss.shortfalls.retain(|shortfall| caller.sees(&shortfall.name));
+                    !loss.shortfalls.is_empty()
+                });
+                if !caller.sees_everything() {
+                    headroom.pinned_tasks = headroom::count_pinned_tasks(&view(&state, caller));
+                }
+                response.spare = Some((&headroom).into());
             }
             if response.quorum {
                 mark_behind(&member, &mut response);
@@ -105,13 +122,14 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
         return response;
     }
     if !response.quorum {
-        let tasks = local_tasks::summarize_local_tasks(&member);
+        let tasks = local_tasks::summarize_local_tasks(&member, caller);
         response.problems.extend(local_tasks::stopped_tasks_problem(&tasks));
         response.local_tasks = Some(tasks);
     }
+    let state = manager.map(|manager| view(&manager.cluster().state(), caller));
     let leaderless = Some(Timestamp(response.leaderless_since_ms)).filter(|since| since.0 != 0);
     problems::add_to_status(
-        &problems::collect_problems(&member, &response.problems, leaderless),
+        &problems::collect_problems(&member, caller, state.as_deref(), &response.problems, leaderless),
         &mut response,
     );
     // Clients of the first release show only these plain messages.
@@ -122,7 +140,7 @@ pub(super) fn status(daemon: &Daemon, request: pb::StatusRequest) -> pb::StatusR
         name => format!("node {name}: {}", problem.message),
     });
     response.problems.extend(host_problems.collect::<Vec<_>>());
-    if let Some(state) = manager.map(|manager| manager.cluster().state()) {
+    if let Some(state) = state {
         node_problems(&state, &mut response);
         task_problems(&state, &mut response);
     }
@@ -195,6 +213,7 @@ fn mark_behind(member: &Member, response: &mut pb::StatusResponse) {
 fn manager_status(
     member: &Member,
     manager: &Manager,
+    caller: &Caller,
     response: &mut pb::StatusResponse,
     started_at: SystemTime,
 ) {
@@ -203,6 +222,8 @@ fn manager_status(
         Some(_) => manager.cluster().state(),
         None => local_tasks::with_local_reports(manager.cluster().state(), member),
     };
+    // Nothing below contains a value that would be masked.
+    let state = if caller.sees_everything() { state } else { view(&state, caller) };
     // List full disks first: if they caused the quorum loss, freeing space is the fix.
     disk_problems(manager, &state, response);
     response.role = pb::Role::Manager.into();

@@ -8,18 +8,75 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rswarm_containers::upload::PathSample;
 use rswarm_containers::volume;
+use rswarm_control::access::{self, Action, Caller};
 use rswarm_control::admission::{Request, has_level, introduced_uploads};
 use rswarm_control::model::{Node, OnConflict, Role};
 use rswarm_control::state::State;
 use rswarm_control::{level, uploads};
 use rswarm_proto::v1 as pb;
-use std::sync::Arc;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tonic::{Code, Status};
 
 /// How long a node may take to compare files, and a manager to fetch them.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(120);
 const PULL_TIMEOUT: Duration = Duration::from_secs(1800);
+const SUBMISSION_TIMEOUT: Duration = Duration::from_secs(3);
+const SUBMISSIONS_MAX: usize = 4096;
+
+/// The manifests that clients other than cluster admins have recently sent to this manager.
+static SUBMISSIONS: Mutex<VecDeque<pb::UploadSubmission>> = Mutex::new(VecDeque::new());
+
+pub(super) fn submission(caller: &Caller, digest: &str) -> pb::UploadSubmission {
+    pb::UploadSubmission { digest: digest.to_owned(), client: caller.identity.to_string() }
+}
+
+pub(super) fn record_submission(submission: pb::UploadSubmission) {
+    let mut all = SUBMISSIONS.lock().unwrap_or_else(PoisonError::into_inner);
+    all.push_front(submission);
+    all.truncate(SUBMISSIONS_MAX);
+}
+
+pub(super) fn was_submitted_here(submission: &pb::UploadSubmission) -> bool {
+    SUBMISSIONS.lock().unwrap_or_else(PoisonError::into_inner).contains(submission)
+}
+
+/// Whether the caller has recently sent an upload's manifest to any manager.
+pub(super) async fn was_submitted_anywhere(
+    member: &Member,
+    state: &State,
+    caller: &Caller,
+    digest: &str,
+) -> bool {
+    let submission = submission(caller, digest);
+    if was_submitted_here(&submission) {
+        return true;
+    }
+    let others: Vec<_> =
+        state.nodes().filter(|node| node.role == Role::Manager && node.id != member.node).collect();
+    for node in others {
+        let query = async {
+            let mut client = client(member.dialer(), &node.id.to_string(), &node.addr).await.ok()?;
+            Some(client.was_submitted(submission.clone()).await.ok()?.into_inner().was_submitted)
+        };
+        if tokio::time::timeout(SUBMISSION_TIMEOUT, query).await == Ok(Some(true)) {
+            return true;
+        }
+    }
+    false
+}
+
+/// The retained uploads of the namespaces whose files the caller may read.
+pub(super) fn own_digests(state: &Arc<State>, caller: &Caller) -> BTreeSet<String> {
+    let grants = caller.grants().iter().filter(|grant| grant.role >= Action::WriteVolume.role());
+    let editor = Caller::new(caller.identity.clone(), grants.cloned().collect());
+    uploads::retained_digests(&access::view(state, &editor))
+}
+
+pub(super) fn unknown_upload() -> Status {
+    Status::not_found("the namespace has no such upload: deploy the project again to send its files")
+}
 
 /// Checks the uploads that a request would introduce.
 pub(super) async fn check(member: &Arc<Member>, state: &State, request: &Request) -> Result<(), Status> {

@@ -1,6 +1,10 @@
 //! The gRPC services `Uploads` and `UploadTransfer`.
 
-use super::upload_checks::{compare, replicate_to_quorum};
+use super::control::rejected;
+use super::upload_checks::{
+    compare, own_digests, record_submission, replicate_to_quorum, submission, unknown_upload,
+    was_submitted_here,
+};
 use crate::member::Member;
 use crate::rpc::access::{self, Roles as _};
 use crate::rpc::{Reply, Stream, stream_from_channel};
@@ -9,9 +13,13 @@ use pb::upload_transfer_server::{UploadTransfer, UploadTransferServer};
 use pb::uploads_server::UploadsServer;
 use rswarm_containers::host_path;
 use rswarm_containers::upload::{Manifest, PathSample, Store};
+use rswarm_control::access::Action;
+use rswarm_control::host_access;
+use rswarm_control::model::{DEFAULT_NAMESPACE, namespace_of, qualify};
 use rswarm_control::state::State;
 use rswarm_proto::upload::Batcher;
 use rswarm_proto::v1 as pb;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -41,6 +49,15 @@ impl Uploads {
         Ok(self.0()?.host_services().uploads.clone())
     }
 
+    /// Checks that the caller has sent an upload, or that its namespace has it.
+    async fn check_owner(&self, request: &Request<pb::UploadName>) -> Result<(), Status> {
+        let (caller, digest) = (access::caller(request)?, &request.get_ref().digest);
+        let is_own = caller.is_cluster_admin()
+            || was_submitted_here(&submission(&caller, digest))
+            || own_digests(&self.state().await?, &caller).contains(digest);
+        if is_own { Ok(()) } else { Err(unknown_upload()) }
+    }
+
     async fn state(&self) -> Result<Arc<State>, Status> {
         let manager =
             self.0()?.manager().ok_or_else(|| Status::failed_precondition("this node is not a manager"))?;
@@ -51,6 +68,7 @@ impl Uploads {
 #[tonic::async_trait]
 impl pb::uploads_server::Uploads for Uploads {
     async fn get_manifest(&self, request: Request<pb::UploadName>) -> Reply<pb::UploadManifest> {
+        self.check_owner(&request).await?;
         let (store, digest) = (self.store()?, request.into_inner().digest);
         self.0()?
             .agent()
@@ -63,10 +81,22 @@ impl pb::uploads_server::Uploads for Uploads {
     }
 
     async fn put_manifest(&self, request: Request<pb::UploadManifest>) -> Reply<pb::PutManifestResponse> {
+        let caller = access::caller(&request)?;
+        let own =
+            if caller.is_cluster_admin() { None } else { Some(own_digests(&self.state().await?, &caller)) };
         let (store, manifest) = (self.store()?, request.into_inner().manifest);
-        let missing = blocking(move || store.missing_blobs(&store.add_manifest(&manifest)?))
-            .await
-            .map_err(error_status)?;
+        let missing = blocking(move || {
+            let digest = store.add_manifest(&manifest)?;
+            let mut missing = store.missing_blobs(&digest)?;
+            if let Some(own) = own {
+                record_submission(submission(&caller, &digest));
+                missing.extend(blobs_outside(&store, &digest, &own)?);
+                missing.sort();
+                missing.dedup();
+            }
+            Ok(missing)
+        });
+        let missing = missing.await.map_err(error_status)?;
         Ok(Response::new(pb::PutManifestResponse { missing }))
     }
 
@@ -77,13 +107,18 @@ impl pb::uploads_server::Uploads for Uploads {
 
     async fn replicate(&self, request: Request<pb::UploadName>) -> Reply<pb::ReplicateResponse> {
         let (member, state) = (self.0()?, self.state().await?);
+        self.check_owner(&request).await?;
         replicate_to_quorum(&member, &state, &request.into_inner().digest).await.map_err(error_status)?;
         Ok(Response::new(pb::ReplicateResponse {}))
     }
 
     async fn compare(&self, request: Request<pb::CompareRequest>) -> Reply<pb::CompareResponse> {
         let (member, state) = (self.0()?, self.state().await?);
-        Ok(Response::new(compare(&member, &state, request.into_inner()).await.map_err(error_status)?))
+        let (caller, mut request) = (access::caller(&request)?, request.into_inner());
+        request.volume = qualify(DEFAULT_NAMESPACE, &request.volume);
+        caller.require(Action::WriteVolume, namespace_of(&request.volume)).map_err(rejected)?;
+        host_access::check_volume_use(&state, &caller, &request.volume).map_err(rejected)?;
+        Ok(Response::new(compare(&member, &state, request).await.map_err(error_status)?))
     }
 }
 
@@ -112,6 +147,10 @@ impl UploadTransfer for Uploads {
             let _ = sink.blocking_send(Err(status));
         });
         Ok(Response::new(stream_from_channel(batches)))
+    }
+
+    async fn was_submitted(&self, request: Request<pb::UploadSubmission>) -> Reply<pb::WasSubmittedResponse> {
+        Ok(Response::new(pb::WasSubmittedResponse { was_submitted: was_submitted_here(request.get_ref()) }))
     }
 
     async fn pull(&self, request: Request<pb::UploadName>) -> Reply<pb::ReplicateResponse> {
@@ -153,6 +192,18 @@ impl UploadTransfer for Uploads {
         });
         Ok(Response::new(compared.await.map_err(Into::into).flatten().map_err(error_status)?))
     }
+}
+
+/// The blobs of an upload that none of the `own` uploads has. They are requested even if another namespace has stored
+/// them, so that the response does not reveal that.
+fn blobs_outside(store: &Store, digest: &str, own: &BTreeSet<String>) -> io::Result<Vec<String>> {
+    let manifest = store.manifest(digest)?;
+    let mut blobs = manifest.blobs();
+    for known in own.iter().filter_map(|digest| store.manifest(digest).ok()) {
+        let known = known.blobs();
+        blobs.retain(|blob, _| !known.contains_key(blob));
+    }
+    Ok(blobs.into_keys().map(str::to_owned).collect())
 }
 
 /// Sends the upload's manifest, or the requested blobs if the manifest lists them.

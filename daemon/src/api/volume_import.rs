@@ -1,20 +1,23 @@
 //! Creates a volume on this machine from a directory or a tar archive.
 
+use super::local_access::LocalCall;
+use super::volumes::{authorize_volume, authorized_name, create_within_quota};
 use crate::rpc::{Sink, Stream, stream_from_channel};
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::{Buf as _, Bytes};
 use rswarm_containers::host_path;
-use rswarm_containers::volume::VolumeStore;
 use rswarm_containers::volume::sync::{Change, Scanner, Writer, archive, measure_tree, open_for_writing};
+use rswarm_control::host_access::HostAccess;
+use rswarm_control::model::{VolumeSpec, namespace_of};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tonic::{Status, Streaming};
+use tonic::Streaming;
 
 pub type ProgressStream = Stream<pb::ImportVolumeProgress>;
 
@@ -23,17 +26,23 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// The names of the volumes that are being imported.
 static ACTIVE_IMPORTS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
-pub async fn import(
-    volumes: Arc<VolumeStore>,
+pub(super) async fn import(
+    call: LocalCall,
     mut chunks: Streaming<pb::ImportVolumeChunk>,
 ) -> Result<ProgressStream> {
-    let head = chunks.message().await?.context("the first message must name the volume")?;
+    let mut head = chunks.message().await?.context("the first message must name the volume")?;
+    head.name = authorized_name(&call, head.name).await?;
+    if !head.directory.is_empty() {
+        call.check_host_access(Some(namespace_of(&head.name)), HostAccess::HostVolume)?;
+    }
     let running = ImportGuard::begin(&head.name)?;
     let (sink, responses) = mpsc::channel(4);
     let mut progress = Progress { sink: sink.clone(), bytes: 0, total_bytes: 0, sent_at: Instant::now() };
     let (runtime, source) = (Handle::current(), head.directory.clone());
     let work = move || {
         let _running = running;
+        let (volumes, spec) = (&call.host().volumes, VolumeSpec::default());
+        authorize_volume(&call, &head.name, Some(&spec))?;
         let target = volumes.begin_import(&head.name, !head.directory.is_empty())?;
         if head.directory.is_empty() {
             let input = ArchiveReader {
@@ -47,17 +56,20 @@ pub async fn import(
         } else {
             copy(Path::new(&head.directory), &target, &mut progress)?;
         }
-        let generation = volumes.finish_import(
-            &head.name,
-            head.as_stale,
-            head.directory.is_empty(),
-            crate::clock::now().0,
-        )?;
+        let generation = create_within_quota(&call, &head.name, &spec, |name| {
+            Ok(volumes.finish_import(
+                name,
+                head.as_stale,
+                head.directory.is_empty(),
+                crate::clock::now().0,
+            )?)
+        })?;
+        call.audit("volume.import", Some(namespace_of(&head.name)), &head.name, &head.directory);
         anyhow::Ok(pb::ImportVolumeProgress { done: true, generation, ..progress.message() })
     };
     crate::background::spawn(async move {
         let done = host_path::run(&source, work).await.map_err(Into::into).flatten();
-        let _ = sink.send(done.map_err(|error| Status::failed_precondition(format!("{error:#}")))).await;
+        let _ = sink.send(done.map_err(super::local::error_status)).await;
     });
     Ok(stream_from_channel(responses))
 }

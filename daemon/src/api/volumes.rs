@@ -1,13 +1,18 @@
 //! Handles requests about this machine's volumes.
 
+use super::control::rejected;
+use super::local_access::LocalCall;
 use crate::host::HostServices;
 use anyhow::{Context as _, Result};
 use rswarm_containers::host_path;
 use rswarm_containers::volume::{Error, LABEL_PREFIX, Volume, sync};
-use rswarm_control::model::VolumeSpec;
+use rswarm_control::access::Action;
+use rswarm_control::hidden::REDACTED;
+use rswarm_control::model::{DEFAULT_NAMESPACE, VolumeSpec, local_name, namespace_of, qualify};
+use rswarm_control::{host_access, namespaces};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Mutex, PoisonError};
 
 /// The names of tasks whose containers have the volume. Several containers of the same slot are listed once.
 fn tasks_using_volume(host_services: &HostServices, volume: &str) -> Vec<String> {
@@ -32,30 +37,73 @@ fn message(host_services: &HostServices, volume: Volume) -> pb::Volume {
     }
 }
 
+/// Checks that the caller may change a volume, and returns its stored name. With `new`, the volume may be created with
+/// that spec. Blocks.
+pub(super) fn authorize_volume(call: &LocalCall, name: &str, new: Option<&VolumeSpec>) -> Result<String> {
+    let (name, volumes) = (qualify(DEFAULT_NAMESPACE, name), &call.host().volumes);
+    call.caller.require(Action::WriteVolume, namespace_of(&name)).map_err(rejected)?;
+    let Some(state) = call.state_for_check("change volumes")? else { return Ok(name) };
+    let existing = volumes.get(&name).ok().map(|volume| volume.spec);
+    for spec in existing.iter().chain(new) {
+        host_access::check_volume(&state, &call.caller, &name, spec).map_err(rejected)?;
+    }
+    host_access::check_volume_use(&state, &call.caller, &name).map_err(rejected)?;
+    if new.is_some() && existing.is_none() {
+        let local: Vec<String> = volumes.list()?.into_iter().map(|volume| volume.name).collect();
+        namespaces::check_new_volume(&state, &name, &local).map_err(rejected)?;
+    }
+    Ok(name)
+}
+
+/// Authorizes a new volume and creates it, in one step so that concurrent requests cannot exceed a quota. Blocks.
+pub(super) fn create_within_quota<T>(
+    call: &LocalCall,
+    name: &str,
+    spec: &VolumeSpec,
+    create: impl FnOnce(&str) -> Result<T>,
+) -> Result<T> {
+    static CREATING: Mutex<()> = Mutex::new(());
+    let _exclusive = CREATING.lock().unwrap_or_else(PoisonError::into_inner);
+    create(&authorize_volume(call, name, Some(spec))?)
+}
+
 /// Creates a volume, with a random name if none is given.
-pub async fn create(host_services: &HostServices, request: pb::CreateVolumeRequest) -> Result<pb::Volume> {
-    blocking(host_services, move |host_services| {
-        let name = match request.name.is_empty() {
-            true => {
-                rswarm_proto::secret::random_bytes::<32>().iter().map(|byte| format!("{byte:02x}")).collect()
-            }
-            false => request.name,
-        };
-        let spec = VolumeSpec { labels: request.labels, options: request.options };
-        let volume = host_services.volumes.create(&name, spec, crate::clock::now().0)?;
-        Ok(message(host_services, volume))
+pub(super) async fn create(call: LocalCall, request: pb::CreateVolumeRequest) -> Result<pb::Volume> {
+    let pb::CreateVolumeRequest { mut name, labels, options } = request;
+    if local_name(&name).is_empty() {
+        name.extend(rswarm_proto::secret::random_bytes::<32>().iter().map(|byte| format!("{byte:02x}")));
+    }
+    blocking(move || {
+        let (spec, host) = (VolumeSpec { labels, options }, call.host());
+        let create = |name: &str| Ok(host.volumes.create(name, spec.clone(), crate::clock::now().0)?);
+        let volume = create_within_quota(&call, &name, &spec, create)?;
+        call.audit("volume.create", Some(namespace_of(&volume.name)), &volume.name, "");
+        Ok(message(host, volume))
     })
     .await
 }
 
-/// Lists the named volumes, or all volumes if `names` is empty.
-pub async fn list(host_services: &HostServices, names: Vec<String>) -> Result<Vec<pb::Volume>> {
-    blocking(host_services, move |host_services| {
-        let volumes = match names.is_empty() {
-            true => host_services.volumes.list()?,
-            false => names.iter().map(|name| host_services.volumes.get(name)).collect::<Result<_, _>>()?,
+/// Lists the named volumes, or all that the caller sees if `names` is empty.
+pub(super) async fn list(call: LocalCall, names: Vec<String>) -> Result<Vec<pb::Volume>> {
+    blocking(move || {
+        let store = &call.host().volumes;
+        let find = |name: &String| match qualify(DEFAULT_NAMESPACE, name) {
+            name if call.caller.sees(&name) => store.get(&name),
+            name => Err(Error::NotFound(name)),
         };
-        Ok(volumes.into_iter().map(|volume| message(host_services, volume)).collect())
+        let mut volumes = if names.is_empty() {
+            store.list()?
+        } else {
+            names.iter().map(find).collect::<Result<_, _>>()?
+        };
+        volumes.retain(|volume| call.caller.sees(&volume.name));
+        for volume in &mut volumes {
+            let masking = call.masking(namespace_of(&volume.name));
+            let hidden =
+                volume.spec.options.iter_mut().filter(|(name, value)| masking.hides_option(name, value));
+            hidden.for_each(|(_, value)| REDACTED.clone_into(value));
+        }
+        Ok(volumes.into_iter().map(|volume| message(call.host(), volume)).collect())
     })
     .await
 }
@@ -82,48 +130,60 @@ pub async fn walk_tree(walk: impl FnOnce() -> Option<u64> + Send + 'static) -> O
 }
 
 /// Removes a volume that no container uses. With `force`, a missing volume is not an error.
-pub async fn remove(host_services: &HostServices, request: pb::RemoveVolumeRequest) -> Result<()> {
-    blocking(host_services, move |host_services| {
-        match host_services.volumes.remove(&request.name, || tasks_using_volume(host_services, &request.name))
-        {
-            Err(Error::NotFound(_)) if request.force => Ok(()),
-            removed => Ok(removed?),
+pub(super) async fn remove(call: LocalCall, request: pb::RemoveVolumeRequest) -> Result<()> {
+    let name = authorized_name(&call, request.name).await?;
+    blocking(move || {
+        match call.host().volumes.remove(&name, || tasks_using_volume(call.host(), &name)) {
+            Err(Error::NotFound(_)) if request.force => return Ok(()),
+            removed => removed?,
         }
+        call.audit("volume.remove", Some(namespace_of(&name)), &name, "");
+        Ok(())
     })
     .await
 }
 
 /// Creates a snapshot of a volume.
-pub async fn snapshot(host_services: &HostServices, request: pb::SnapshotVolumeRequest) -> Result<()> {
-    host_path::ensure_responsive(&host_services.volumes.data_path(&request.name)?).await?;
-    blocking(host_services, move |host_services| {
-        Ok(host_services.volumes.snapshot(&request.name, &request.snapshot)?)
+pub(super) async fn snapshot(call: LocalCall, request: pb::SnapshotVolumeRequest) -> Result<()> {
+    let name = authorized_name(&call, request.name).await?;
+    host_path::ensure_responsive(&call.host().volumes.data_path(&name)?).await?;
+    blocking(move || {
+        call.host().volumes.snapshot(&name, &request.snapshot)?;
+        call.audit("volume.snapshot", Some(namespace_of(&name)), &name, &request.snapshot);
+        Ok(())
     })
     .await
 }
 
 /// Deletes a snapshot.
-pub async fn remove_snapshot(host_services: &HostServices, request: pb::SnapshotVolumeRequest) -> Result<()> {
-    blocking(host_services, move |host| Ok(host.volumes.remove_snapshot(&request.name, &request.snapshot)?))
-        .await
-}
-
-/// Restores a volume from a snapshot.
-pub async fn restore(host_services: &HostServices, request: pb::SnapshotVolumeRequest) -> Result<()> {
-    host_path::ensure_responsive(&host_services.volumes.data_path(&request.name)?).await?;
-    blocking(host_services, move |host_services| {
-        let users = || tasks_using_volume(host_services, &request.name);
-        Ok(host_services.volumes.restore(&request.name, &request.snapshot, users)?)
+pub(super) async fn remove_snapshot(call: LocalCall, request: pb::SnapshotVolumeRequest) -> Result<()> {
+    let name = authorized_name(&call, request.name).await?;
+    blocking(move || {
+        call.host().volumes.remove_snapshot(&name, &request.snapshot)?;
+        call.audit("volume.remove-snapshot", Some(namespace_of(&name)), &name, &request.snapshot);
+        Ok(())
     })
     .await
 }
 
-async fn blocking<T: Send + 'static>(
-    host_services: &HostServices,
-    work: impl FnOnce(&HostServices) -> Result<T> + Send + 'static,
-) -> Result<T> {
-    let host_services = Arc::new(host_services.clone());
-    crate::background::spawn_blocking(move || work(&host_services))
-        .await
-        .context("the volume store panicked")?
+/// Restores a volume from a snapshot.
+pub(super) async fn restore(call: LocalCall, request: pb::SnapshotVolumeRequest) -> Result<()> {
+    let name = authorized_name(&call, request.name).await?;
+    host_path::ensure_responsive(&call.host().volumes.data_path(&name)?).await?;
+    blocking(move || {
+        call.host().volumes.restore(&name, &request.snapshot, || tasks_using_volume(call.host(), &name))?;
+        call.audit("volume.restore", Some(namespace_of(&name)), &name, &request.snapshot);
+        Ok(())
+    })
+    .await
+}
+
+/// The stored name of a volume that the caller may change.
+pub(super) async fn authorized_name(call: &LocalCall, name: String) -> Result<String> {
+    let call = call.clone();
+    blocking(move || authorize_volume(&call, &name, None)).await
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    crate::background::spawn_blocking(work).await.context("the volume store panicked")?
 }

@@ -41,12 +41,19 @@ pub struct ImageReplicator {
 /// An image to retain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct WantedImage {
+    namespace: Option<String>,
     reference: Reference,
     /// Whether services refer to this image by its tag.
     has_name: bool,
     /// Whether a service currently uses the image, which permits pulling it from the registry.
     is_current: bool,
     platform: Platform,
+}
+
+impl WantedImage {
+    fn key(&self) -> (Option<String>, Reference) {
+        (self.namespace.clone(), self.reference.clone())
+    }
 }
 
 impl ImageReplicator {
@@ -73,14 +80,16 @@ impl ImageReplicator {
     }
 
     /// Copies a single-platform image that no service uses yet, without moving its tag.
-    pub async fn copy_from_peers(&self, reference: &str) -> Result<(), Error> {
+    pub async fn copy_from_peers(&self, namespace: Option<String>, reference: &str) -> Result<(), Error> {
         let wanted = WantedImage {
+            namespace,
             reference: reference.parse()?,
             has_name: false,
             is_current: false,
             platform: Platform::host(),
         };
-        let (images, query) = (self.images.clone(), [(wanted.reference.clone(), false)]);
+        let (images, query) =
+            (self.images.in_namespace(wanted.namespace.as_deref()), [(wanted.reference.clone(), false)]);
         match crate::background::spawn_blocking(move || images.find_missing_images(&query)).await {
             Ok(Ok(missing)) if missing.is_empty() => return Ok(()),
             _ => {}
@@ -99,7 +108,7 @@ impl ImageReplicator {
 
     async fn replicate_loop(&self) {
         // Images that could not be copied, with each image's next retry time and backoff.
-        let mut failed: BTreeMap<Reference, (Instant, Duration)> = BTreeMap::new();
+        let mut failed: BTreeMap<_, (Instant, Duration)> = BTreeMap::new();
         // The services version at which all images were last present. Avoids rechecking when only tasks change.
         let mut complete = None;
         loop {
@@ -124,10 +133,9 @@ impl ImageReplicator {
                 }
             };
             complete = missing.is_empty().then_some(services);
-            failed.retain(|reference, _| missing.iter().any(|wanted| wanted.reference == *reference));
+            failed.retain(|key, _| missing.iter().any(|wanted| wanted.key() == *key));
             let now = Instant::now();
-            let is_due =
-                |wanted: &&WantedImage| failed.get(&wanted.reference).is_none_or(|(due, _)| *due <= now);
+            let is_due = |wanted: &&WantedImage| failed.get(&wanted.key()).is_none_or(|(due, _)| *due <= now);
             if let Some(wanted) = missing.iter().find(is_due) {
                 match self.fetch_image(wanted).await {
                     Ok(_) => {
@@ -135,12 +143,11 @@ impl ImageReplicator {
                             image = wanted.reference.familiar_string(),
                             "replicated an image that services use"
                         );
-                        failed.remove(&wanted.reference);
+                        failed.remove(&wanted.key());
                     }
                     Err(error) => {
                         tracing::info!(image = wanted.reference.familiar_string(), %error, "cannot replicate an image yet");
-                        let (due, pause) =
-                            failed.entry(wanted.reference.clone()).or_insert((now, RETRY_INTERVAL));
+                        let (due, pause) = failed.entry(wanted.key()).or_insert((now, RETRY_INTERVAL));
                         *due = Instant::now() + *pause;
                         *pause = (*pause * 2).min(RETRY_INTERVAL_MAX);
                     }
@@ -163,10 +170,19 @@ impl ImageReplicator {
         let images = self.images.clone();
         let check = move || {
             let wanted: Vec<WantedImage> = retained_images(&state).iter().filter_map(wanted_image).collect();
-            let all: Vec<_> =
-                wanted.iter().map(|wanted| (wanted.reference.clone(), wanted.has_name)).collect();
-            let missing = images.find_missing_images(&all)?;
-            Ok(wanted.into_iter().filter(|wanted| missing.contains(&wanted.reference)).collect())
+            let mut by_namespace: BTreeMap<_, Vec<_>> = BTreeMap::new();
+            for image in &wanted {
+                by_namespace
+                    .entry(image.namespace.clone())
+                    .or_default()
+                    .push((image.reference.clone(), image.has_name));
+            }
+            let mut missing = Vec::new();
+            for (namespace, all) in by_namespace {
+                let found = images.in_namespace(namespace.as_deref()).find_missing_images(&all)?;
+                missing.extend(found.into_iter().map(|reference| (namespace.clone(), reference)));
+            }
+            Ok(wanted.into_iter().filter(|wanted| missing.contains(&wanted.key())).collect())
         };
         let checked = crate::background::spawn_blocking(check).await;
         checked.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
@@ -187,14 +203,15 @@ impl ImageReplicator {
             Some(digest) if !wanted.has_name => wanted.reference.with_digest_only(digest),
             _ => wanted.reference.clone(),
         };
-        let (images, platform) = (&self.images, &wanted.platform);
+        let (images, platform) = (self.images.in_namespace(wanted.namespace.as_deref()), &wanted.platform);
         let registries = match (self.manager)() {
             Some(manager) => registry_credentials::with_state(
                 &self.registries,
                 reference.registry(),
                 &manager.cluster().state(),
+                images.namespace(),
             ),
-            None => self.registries.clone(),
+            None => registry_credentials::for_namespace(&self.registries, images.namespace()),
         };
         let fetched = async {
             match wanted.is_current {
@@ -263,5 +280,5 @@ fn wanted_image(image: &RetainedImage) -> Option<WantedImage> {
     };
     let (has_name, is_current) =
         (image.is_newest && reference.tag().is_some(), image.last_requested_at.is_some());
-    Some(WantedImage { reference, has_name, is_current, platform })
+    Some(WantedImage { namespace: image.namespace.clone(), reference, has_name, is_current, platform })
 }

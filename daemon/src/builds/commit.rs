@@ -13,11 +13,15 @@ const PAUSED_FILE: &str = "paused-for-commit";
 
 /// Saves the files of a running or exited container as an image. `image_holder` names the lease on its image.
 pub async fn commit(
-    host: HostServices,
+    mut host: HostServices,
+    namespace: Option<String>,
     id: String,
     image_holder: String,
     options: pb::CommitOptions,
 ) -> Result<pb::BuildResult> {
+    let (builder, owner) = (host.builder.clone(), namespace.clone());
+    host.builder =
+        crate::background::spawn_blocking(move || builder.for_namespace(owner.as_deref())).await??;
     // Otherwise one commit could unpause a task that another is still reading.
     static IN_PROGRESS: Mutex<()> = Mutex::const_new(());
     let exclusive = IN_PROGRESS.lock().await;
@@ -27,7 +31,7 @@ pub async fn commit(
         unpause_marked_task(&host.executor, &host.config.run_dir).await;
         let image = result?;
         host.activity.record_container_event(&host.executor, &id, "commit", &[("imageID", &image.image_id)]);
-        super::record_tags(&host.activity, &image);
+        super::record_tags(&host.activity, namespace.as_deref(), &image);
         Ok(image)
     });
     work.await.context("the commit was interrupted")?

@@ -37,6 +37,6 @@ pub async fn stop(config: &Config, executor: &Executor) {
 }
 
 /// Records an event for each tag of a new image.
-pub fn record_tags(activity: &EventLog, image: &pb::BuildResult) {
-    image.tags.iter().for_each(|tag| activity.record_image_event("tag", &image.image_id, tag));
+pub fn record_tags(activity: &EventLog, namespace: Option<&str>, image: &pb::BuildResult) {
+    image.tags.iter().for_each(|tag| activity.record_image_event(namespace, "tag", &image.image_id, tag));
 }

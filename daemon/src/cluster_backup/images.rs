@@ -24,6 +24,8 @@ const CONCURRENT_LOOKUPS: usize = 16;
 struct SavedImage {
     reference: Reference,
     manifest: Digest,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    namespace: Option<String>,
 }
 
 /// Adds the images to a backup. Returns an error for each image that is in use and could not be added.
@@ -36,8 +38,10 @@ pub(super) async fn export(host: &HostServices, state: &State, staging: &Staging
             Some(digest) if !image.is_newest => reference.with_digest_only(digest.clone()),
             _ => reference,
         };
-        match export_one(host, &reference, staging).await {
-            Ok(manifest) => saved.push(SavedImage { reference, manifest }),
+        match export_one(host, &host.images.in_namespace(image.namespace.as_deref()), &reference, staging)
+            .await
+        {
+            Ok(manifest) => saved.push(SavedImage { reference, manifest, namespace: image.namespace }),
             Err(_) if image.last_requested_at.is_none() => {}
             Err(error) => errors.push(format!("the backup lacks {}: {error:#}", describe(&image))),
         }
@@ -48,15 +52,20 @@ pub(super) async fn export(host: &HostServices, state: &State, staging: &Staging
     Ok(errors)
 }
 
-async fn export_one(host: &HostServices, reference: &Reference, staging: &Staging) -> Result<Digest> {
+async fn export_one(
+    host: &HostServices,
+    images: &Store,
+    reference: &Reference,
+    staging: &Staging,
+) -> Result<Digest> {
     let export = || {
-        let (images, reference) = (host.images.clone(), reference.clone());
+        let (images, reference) = (images.clone(), reference.clone());
         staging.blocking(move |directory| Ok(images.export_blobs(&reference, &directory.join(BLOBS_DIR))))
     };
     match export().await? {
         // The image may not have been replicated to this manager yet.
         Err(Error::NotFound(_)) if reference.digest().is_some() => {
-            let copied = host.images.copy(&Platform::host(), reference, &host.registries, drop).await;
+            let copied = images.copy(&Platform::host(), reference, &host.registries, drop).await;
             copied.context("cannot get it from a registry or a node")?;
             Ok(export().await??)
         }
@@ -72,6 +81,7 @@ pub(super) fn import(images: &Store, directory: &Path) -> Result<()> {
     };
     let saved: Vec<SavedImage> = serde_json::from_reader(list).context("the list of images is invalid")?;
     saved.iter().try_for_each(|image| {
+        let images = images.in_namespace(image.namespace.as_deref());
         let imported = images.import_blobs(&image.reference, &image.manifest, &directory.join(BLOBS_DIR));
         imported.with_context(|| format!("cannot load image {}", image.reference.familiar_string()))
     })
@@ -81,10 +91,12 @@ pub(super) fn import(images: &Store, directory: &Path) -> Result<()> {
 pub(super) async fn missing(host: &HostServices, state: &State) -> Result<Vec<String>> {
     let mut images = retained_images(state);
     images.retain(|image| image.last_requested_at.is_some());
-    let wanted: Vec<_> = images.iter().filter_map(parse_reference).map(|it| (it, false)).collect();
     let store = host.images.clone();
-    let absent = spawn_blocking(move || store.find_missing_images(&wanted)).await??;
-    images.retain(|image| parse_reference(image).is_some_and(|reference| absent.contains(&reference)));
+    let is_absent = move |image: &RetainedImage| {
+        let store = store.in_namespace(image.namespace.as_deref());
+        parse_reference(image).is_some_and(|reference| !store.has_image(&reference).unwrap_or(false))
+    };
+    let images = spawn_blocking(move || images.into_iter().filter(is_absent).collect()).await?;
     let missing = not_in_registries(host, state, images).await;
     let line = |(image, _): &(RetainedImage, Reference)| {
         format!("{}: no reachable registry has it; load it, or build and deploy it again", describe(image))
@@ -99,7 +111,12 @@ async fn not_in_registries(
 ) -> Vec<(RetainedImage, Reference)> {
     let lookups = images.into_iter().map(|image| async move {
         let reference = parse_reference(&image)?;
-        let registries = registry_credentials::with_state(&host.registries, reference.registry(), state);
+        let registries = registry_credentials::with_state(
+            &host.registries,
+            reference.registry(),
+            state,
+            image.namespace.as_deref(),
+        );
         let found = host.images.resolve_remote(&reference, &registries).await;
         let is_there =
             found.is_ok_and(|found| reference.digest().is_none_or(|digest| *digest == found.digest));

@@ -8,8 +8,9 @@ use crate::background::spawn_blocking;
 use crate::doctor::disk;
 use crate::rpc::dial::Purpose;
 use anyhow::{Context as _, Result};
+use futures_util::future::join;
 use rswarm_containers::executor::State;
-use rswarm_containers::image::{EvictableImage, Reference};
+use rswarm_containers::image::{EvictableImage, Reference, Store};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::dispatcher_client::DispatcherClient;
 use std::sync::Arc;
@@ -45,10 +46,7 @@ pub async fn run(member: Arc<Member>) {
                 0
             });
             if let Some(image) = unfitting.filter(|_| pruned + removed == 0) {
-                member.set_conditions(
-                    "images",
-                    vec![disk::image_disk_full_condition(&image.familiar_string())],
-                );
+                member.set_conditions("images", vec![disk::image_disk_full_condition(&image)]);
                 reported = Some(Instant::now());
             }
             if needs_gc(&member, false).await {
@@ -56,7 +54,56 @@ pub async fn run(member: Arc<Member>) {
             }
         }
     };
-    member.stop_token().run_until_cancelled(watch).await;
+    member.stop_token().run_until_cancelled(join(watch, watch_namespaces(&member))).await;
+}
+
+/// On a manager, deletes the images and build caches of removed namespaces, which a new one would otherwise inherit.
+async fn watch_namespaces(member: &Member) {
+    let mut checked = None;
+    loop {
+        let Some(view) = member.manager().map(|manager| manager.cluster().view().clone()) else {
+            sleep(INTERVAL).await;
+            continue;
+        };
+        let mut changes = view.watch();
+        changes.borrow_and_update();
+        let names = Some(view.state().namespaces().map(|it| it.name.clone()).collect::<Vec<_>>());
+        drop(view);
+        if names != checked {
+            match remove_orphaned_images(member).await {
+                Ok(()) => checked = names,
+                Err(error) => {
+                    tracing::info!("cannot check for images of removed namespaces yet: {error:#}");
+                    sleep(INTERVAL).await;
+                    continue;
+                }
+            }
+        }
+        if changes.changed().await.is_err() {
+            sleep(INTERVAL).await;
+        }
+    }
+}
+
+async fn remove_orphaned_images(member: &Member) -> Result<()> {
+    let (host, lister) = (member.host_services().clone(), member.host_services().clone());
+    let (stores, mut stored) =
+        spawn_blocking(move || (lister.images.partitions(), lister.builder.cached_namespaces())).await?;
+    stored.extend(stores?.iter().filter_map(Store::namespace).map(str::to_owned));
+    if stored.is_empty() {
+        return Ok(());
+    }
+    // A manager that is replaying its log does not know all namespaces yet.
+    let manager = member.manager().context("this node is no longer a manager")?;
+    let state = timeout(LEADER_TIMEOUT, manager.cluster().read_linearizable()).await??;
+    stored.retain(|namespace| !state.has_namespace(namespace));
+    spawn_blocking(move || {
+        stored.iter().try_for_each(|namespace| {
+            host.builder.for_namespace(Some(namespace))?.prune_cache(&Default::default());
+            Ok(host.images.remove_private_images(namespace)?)
+        })
+    })
+    .await?
 }
 
 async fn needs_gc(member: &Member, is_collecting: bool) -> bool {
@@ -93,27 +140,32 @@ async fn collect(member: &Member, is_out_of_space: bool) -> Result<usize> {
         return Ok(0);
     }
     let mut removed = 0;
-    let store = member.host_services().images.clone();
     let needed =
         timeout(LEADER_TIMEOUT, needed_images(member)).await.context("the leader did not respond")??;
-    let (images, containers) = (store.clone(), member.host_services().executor.list());
+    let (images, containers) =
+        (member.host_services().images.clone(), member.host_services().executor.list());
     let find = move || {
         // An exited container is kept for its logs, but must not also pin the image of an old revision.
         for ended in containers.iter().filter(|container| matches!(container.state, State::Exited(_))) {
             images.release(&image_lease_holder(&ended.id))?;
         }
-        images.evictable_images(&needed)
+        let mut candidates = Vec::new();
+        for store in images.partitions()? {
+            candidates
+                .extend(store.evictable_images(&needed)?.into_iter().map(|image| (store.clone(), image)));
+        }
+        candidates.sort_by_key(|(_, image)| image.added_at);
+        anyhow::Ok(candidates)
     };
-    for candidate in spawn_blocking(find).await?? {
+    for (store, candidate) in spawn_blocking(find).await?? {
         if !is_out_of_space && !needs_gc(member, true).await {
             break;
         }
-        if !can_be_pulled_again(member, &candidate).await {
+        if !can_be_pulled_again(member, &store, &candidate).await {
             continue;
         }
         let image = candidate.image;
         let name = image.references.iter().chain(&image.repo_digests).next().map(Reference::familiar_string);
-        let store = store.clone();
         let (is_removed, swept) = spawn_blocking(move || store.evict(&image)).await??;
         if is_removed {
             removed += 1;
@@ -145,15 +197,22 @@ async fn needed_images(member: &Member) -> Result<Vec<Reference>> {
 
 /// Whether an image could be pulled again after removal. Always true for an image fetched for a service. For an image
 /// that a user pulled or tagged, the registry must still have the same digest.
-async fn can_be_pulled_again(member: &Member, candidate: &EvictableImage) -> bool {
+async fn can_be_pulled_again(member: &Member, store: &Store, candidate: &EvictableImage) -> bool {
     let host = member.host_services();
     if !candidate.user_names.is_empty()
         && candidate.added_at.elapsed().is_ok_and(|age| age < USER_IMAGE_AGE_MIN)
     {
         return false;
     }
+    let registries = crate::registry_credentials::for_namespace(&host.registries, store.namespace());
     for name in &candidate.user_names {
-        let Ok(found) = host.images.resolve_remote(name, &host.registries).await else { return false };
+        // Anyone can tag an image with the name of a registry that the namespace may not contact.
+        if store.namespace().is_some()
+            && candidate.image.repo_digests.iter().all(|it| it.name() != name.name())
+        {
+            return false;
+        }
+        let Ok(found) = host.images.resolve_remote(name, &registries).await else { return false };
         if !candidate.image.repo_digests.iter().any(|pinned| pinned.digest() == Some(&found.digest)) {
             return false;
         }

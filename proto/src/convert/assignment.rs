@@ -15,14 +15,14 @@ messages! {
     }
     AssignmentDelta = pb::AssignmentDifference {
         tasks, removed_tasks, networks, removed_networks, payloads, removed_payloads, certificates,
-        removed_certificates, route_files, gateway, volumes, removed_volumes
+        removed_certificates, route_files, gateway, volumes, removed_volumes, strict_env
     }
     TaskStorage = pb::TaskStorage [unless default] { needs_current_copy [current], create_paths, anonymous_prefix, superseded_uploads [superseded] }
     AssignedVolume = pb::AssignedVolume {
         name, role, generation, origin, source_generation, aborted_generation [aborted], discarded_generations [discard], active_move [transfer]
     }
     AssignedMove = pb::AssignedMove { generation, peer, peer_addr, is_finalizing [finalizing], base_generation [base], images }
-    MoveImage = pb::MoveImage { image, digest, registry_credential [credential] }
+    MoveImage = pb::MoveImage { image, digest, uses_private_images, registry_credential [credential] }
     RouteFiles = pb::RouteFiles [unless default] { password_files [passwords], maintenance_pages [pages], own_certificates }
     GatewaySettings = pb::GatewaySettings [unless default] { trusted, log }
 }
@@ -41,6 +41,7 @@ impl From<&Assignment> for pb::Assignment {
             route_files,
             gateway,
             volumes,
+            strict_env,
         } = assignment;
         Self {
             generation: 0,
@@ -50,6 +51,7 @@ impl From<&Assignment> for pb::Assignment {
             certificates: certificates.to_wire(),
             route_files: route_files.to_wire(),
             gateway: gateway.to_wire(),
+            strict_env: *strict_env,
             volumes: volumes.values().map(OnWire::to_wire).collect(),
         }
     }
@@ -66,6 +68,7 @@ impl TryFrom<pb::Assignment> for Assignment {
             certificate_ids: field("certificates", wire.certificates)?,
             route_files: field("route_files", wire.route_files)?,
             gateway: field("gateway", wire.gateway)?,
+            strict_env: wire.strict_env,
             volumes: decode_map("volumes", wire.volumes, |volume: &AssignedVolume| volume.name.clone())?,
         })
     }

@@ -22,16 +22,16 @@ structs! {
     }
     Assignment {
         tasks: keyed(|task: &AssignedTask| task.id), networks: keyed(|network: &Arc<Network>| network.id),
-        payload_ids, certificate_ids, route_files, gateway, volumes: keyed(|volume: &AssignedVolume| volume.name.clone())
+        payload_ids, certificate_ids, strict_env, route_files, gateway, volumes: keyed(|volume: &AssignedVolume| volume.name.clone())
     }
     AssignmentDelta {
         tasks, removed_tasks, networks, removed_networks, payloads, removed_payloads, certificates,
-        removed_certificates, route_files, gateway, volumes, removed_volumes
+        removed_certificates, route_files, gateway, volumes, removed_volumes, strict_env
     }
     TaskStorage { needs_current_copy, create_paths, anonymous_prefix, superseded_uploads }
     AssignedVolume { name, role, generation, origin, source_generation, aborted_generation, discarded_generations, active_move }
     AssignedMove { generation, peer, peer_addr, is_finalizing, base_generation, images }
-    MoveImage { image, digest, registry_credential }
+    MoveImage { image, digest, uses_private_images, registry_credential }
 }
 
 samples! {

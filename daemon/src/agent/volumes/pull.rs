@@ -67,8 +67,7 @@ impl VolumePull {
             return Ok(());
         }
         for image in &transfer.images {
-            let pulled =
-                self.runner.pull(&image.image, image.digest.as_deref(), image.registry_credential).await;
+            let pulled = self.runner.pull(&name, image).await;
             pulled.with_context(|| format!("cannot get the image {}", image.image))?;
         }
         let (store, volume) = (self.volumes.store.clone(), name.clone());

@@ -14,12 +14,17 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Asks all other ready managers to copy the image, and returns when the first has it, or if there are none.
-pub(super) async fn to_second_manager(member: &Member, request: pb::CopyImageRequest) -> Result<()> {
+pub(super) async fn to_second_manager(
+    member: &Member,
+    namespace: Option<&str>,
+    request: pb::CopyImageRequest,
+) -> Result<()> {
     let state = member.manager().context("this node is not a manager")?.cluster().state();
     let (own_id, mut copies) = (member.identity().node, FuturesUnordered::new());
     for node in state.nodes().filter(|node| node.role == Role::Manager && node.status == NodeStatus::Ready) {
         let (id, hostname, request) = (node.id.to_string(), node.hostname.clone(), request.clone());
         if id != own_id {
+            let request = crate::image_namespace::request(request, namespace);
             let mut client = AgentClient::new(member.dialer().channel(&id, &node.addr, Purpose::Calls)?);
             copies.push(crate::background::spawn(async move {
                 match tokio::time::timeout(TIMEOUT, client.copy_image(request)).await {

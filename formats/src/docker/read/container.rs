@@ -20,6 +20,7 @@ pub(super) fn parse_spec(from: &mut Fields, before: &ContainerSpec) -> Container
         name: before.name.clone(),
         image,
         image_digest,
+        uses_private_images: before.uses_private_images,
         command: from.strings("Command"),
         args: from.strings("Args"),
         env: parse_env(from),

@@ -1,0 +1,86 @@
+//! Checks the digests in a request before it is admitted. Nodes copy images and uploads from each other by digest, so a
+//! client must not be able to name those of another namespace.
+
+use super::control::{Control, rejected};
+use super::upload_checks;
+use rswarm_containers::image::{Reference, is_builtin};
+use rswarm_control::access::Action;
+use rswarm_control::admission::Request;
+use rswarm_control::image_access::{has_same_image, mark_private_images, submitted_specs};
+use rswarm_control::images::retained_images;
+use rswarm_control::model::{ContainerSpec, namespace_of};
+use rswarm_control::{namespaces, uploads};
+use std::collections::BTreeSet;
+use tonic::Status;
+
+impl Control {
+    /// Decides whether a request's specs use private images, and checks that the caller has their images and uploads.
+    /// This also covers saved plans and stacks whose names are not resolved.
+    pub(super) async fn check_sources(&self, operation: &mut Request) -> Result<(), Status> {
+        let (state, caller) = (self.cluster()?.unrestricted().state(), self.caller());
+        let mut pinned = BTreeSet::new();
+        for (spec, before) in submitted_specs(&state, operation) {
+            mark_private_images(&state, caller, spec, before);
+            let namespace = namespace_of(&spec.name);
+            // Admission rejects the changes of those who may not write.
+            if caller.is_cluster_admin() || !caller.can(Action::WriteService, namespace) {
+                continue;
+            }
+            for container in &spec.task.containers {
+                if !before.is_some_and(|it| it.task.containers.iter().any(|it| has_same_image(it, container)))
+                {
+                    pinned.extend(pinned_reference(container).map(|image| (namespace.to_owned(), image)));
+                }
+            }
+        }
+        if !pinned.is_empty() {
+            for image in retained_images(&state) {
+                if let Some(known) = image.namespace.clone().zip(crate::blobs::parse_reference(&image)) {
+                    pinned.remove(&known);
+                }
+            }
+        }
+        for (namespace, image) in pinned {
+            let name = image.familiar_string();
+            namespaces::check_image(&state, &namespace, &name).map_err(rejected)?;
+            self.confirm_digest(&namespace, &image).await.map_err(|why| {
+                Status::failed_precondition(format!(
+                    "namespace {namespace} has no image {name}: {why}\nhelp: build or load it on a manager, or store \
+                     the registry's credentials with `rswarm login`"
+                ))
+            })?;
+        }
+        self.check_upload_owners(operation).await
+    }
+
+    /// Checks that a request mounts another namespace's upload only if the caller has sent the same files.
+    pub(super) async fn check_upload_owners(&self, operation: &Request) -> Result<(), Status> {
+        if self.caller().is_cluster_admin() {
+            return Ok(());
+        }
+        let (member, state) = (self.member()?, self.cluster()?.unrestricted().state());
+        let mut mounted = BTreeSet::new();
+        for (spec, before) in submitted_specs(&state, &mut operation.clone()) {
+            let former: Vec<_> = before.into_iter().flat_map(|it| uploads::spec_uploads(&it.task)).collect();
+            let new = uploads::spec_uploads(&spec.task).filter(|upload| !former.contains(upload));
+            mounted.extend(new.map(|(_, upload)| upload.digest.clone()));
+        }
+        if mounted.is_empty() {
+            return Ok(());
+        }
+        let foreign = &uploads::retained_digests(&state) - &upload_checks::own_digests(&state, self.caller());
+        for digest in &mounted & &foreign {
+            if !upload_checks::was_submitted_anywhere(&member, &state, self.caller(), &digest).await {
+                return Err(upload_checks::unknown_upload());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The reference that nodes fetch for a container, if it has a digest.
+fn pinned_reference(container: &ContainerSpec) -> Option<Reference> {
+    let reference: Reference = container.image.parse().ok().filter(|it| !is_builtin(it))?;
+    let digest = container.image_digest.as_ref().map_or(reference.digest().cloned(), |it| it.parse().ok())?;
+    Some(reference.pinned_to(digest))
+}

@@ -1,0 +1,167 @@
+//! Authorizes calls about this machine's containers, volumes and images. A worker has no cluster state, so it rejects
+//! what it cannot decide from a task's own spec.
+
+mod masking;
+
+use super::control::rejected;
+use crate::host::HostServices;
+use crate::member::Member;
+use crate::membership::Daemon;
+use crate::rpc::access;
+use crate::{audit_queue, registry_credentials};
+use rswarm_containers::executor::NAME_LABEL;
+use rswarm_containers::image::{Credentials, Reference, RegistrySettings, Store, is_builtin};
+use rswarm_control::access::{Action, Caller};
+use rswarm_control::host_access::{self, HostAccess};
+use rswarm_control::model::{ContainerSpec, DEFAULT_NAMESPACE, QualifiedName, ServiceSpec, namespace_of};
+use rswarm_control::state::State;
+use rswarm_control::{TaskId, audit, image_access, namespaces};
+use std::sync::Arc;
+use tonic::{Request, Status};
+
+/// A call with its caller.
+#[derive(Clone)]
+pub(super) struct LocalCall {
+    pub daemon: Arc<Daemon>,
+    pub caller: Arc<Caller>,
+}
+
+impl LocalCall {
+    pub fn new<T>(daemon: &Arc<Daemon>, request: &Request<T>) -> Result<Self, Status> {
+        Ok(Self { daemon: daemon.clone(), caller: access::caller(request)? })
+    }
+
+    pub fn host(&self) -> &HostServices {
+        &self.daemon.host_services
+    }
+
+    /// The state of all namespaces, on a manager.
+    pub fn full_state(&self) -> Option<Arc<State>> {
+        Some(self.daemon.member().ok()?.manager()?.cluster().state())
+    }
+
+    /// The state for a check; `None` for a cluster admin on a node that has none.
+    pub fn state_for_check(&self, activity: &str) -> Result<Option<Arc<State>>, Status> {
+        match self.full_state() {
+            None if !self.caller.is_cluster_admin() => Err(self.needs_manager(activity)),
+            state => Ok(state),
+        }
+    }
+
+    fn needs_manager(&self, activity: &str) -> Status {
+        Status::permission_denied(format!(
+            "{} may not {activity} on a worker, which cannot check the namespace's rules\nhelp: connect to a manager",
+            self.caller.identity
+        ))
+    }
+
+    /// Adds a record to the audit log.
+    pub fn audit(&self, action: &str, namespace: Option<&str>, object: &str, detail: &str) {
+        let mut record = audit::record(&self.caller.identity, action, namespace.unwrap_or_default(), object);
+        detail.clone_into(&mut record.detail);
+        audit_queue::push(record);
+    }
+
+    /// Checks a kind of host access. A worker knows no exceptions.
+    pub fn check_host_access(&self, namespace: Option<&str>, kind: HostAccess) -> Result<(), Status> {
+        let (state, namespace) =
+            (self.full_state().unwrap_or_default(), namespace.unwrap_or(DEFAULT_NAMESPACE));
+        host_access::check_kind(&state, &self.caller, namespace, kind).map_err(rejected)
+    }
+
+    /// The namespace whose images or logins the call changes.
+    pub fn image_namespace(&self, action: Action) -> Result<Option<&str>, Status> {
+        let namespace = image_access::select_namespace(&self.caller, action).map_err(rejected)?;
+        if let Some((namespace, state)) = namespace.zip(self.full_state()) {
+            namespaces::find_namespace(&state, namespace).map_err(rejected)?;
+        }
+        Ok(namespace)
+    }
+
+    /// The images that the call may change.
+    pub fn writable_images(&self) -> Result<Store, Status> {
+        Ok(self.host().images.in_namespace(self.image_namespace(Action::WriteImage)?))
+    }
+
+    /// Checks that an image's registry may be contacted, and returns the settings for it, with the request's
+    /// credentials if it has any.
+    pub fn registries_for(
+        &self,
+        namespace: Option<&str>,
+        reference: &Reference,
+        credentials: &[u8],
+    ) -> anyhow::Result<Arc<RegistrySettings>> {
+        let mut registries = registry_credentials::for_namespace(&self.host().registries, namespace);
+        if !is_builtin(reference)
+            && let Some(state) = self.state_for_check("contact registries")?
+        {
+            namespaces::check_image(
+                &state,
+                namespace.unwrap_or(DEFAULT_NAMESPACE),
+                &reference.familiar_string(),
+            )
+            .map_err(rejected)?;
+            if namespace.is_some() {
+                registries =
+                    registry_credentials::with_state(&registries, reference.registry(), &state, namespace);
+            }
+        }
+        if credentials.is_empty() {
+            return Ok(registries);
+        }
+        Ok(Arc::new(
+            registries.with_request_credentials(reference.registry(), Credentials::from_json(credentials)?),
+        ))
+    }
+
+    /// Authorizes an action on the container that `task` names as `ID` or `NAMESPACE/ID`. Replaces `task` with the ID,
+    /// and returns the task's name. A container of another namespace looks like a missing one.
+    pub fn authorize_container(&self, task: &mut String, action: Action) -> Result<String, Status> {
+        let QualifiedName { namespace, local: id } = QualifiedName::parse(task);
+        let name = self.host().executor.inspect(id).ok().and_then(|mut it| it.labels.remove(NAME_LABEL));
+        let is_visible =
+            |name: &String| self.caller.sees(name) && (id == task || namespace_of(name) == namespace);
+        let name = match name.filter(is_visible) {
+            Some(name) => name,
+            // The executor explains what is wrong.
+            None if id == task && self.caller.is_cluster_admin() && self.caller.sees_everything() => {
+                id.to_owned()
+            }
+            None => {
+                return Err(Status::not_found(format!(
+                    "no such container on this node: {:.80}",
+                    id.escape_debug().to_string()
+                )));
+            }
+        };
+        self.caller.require(action, namespace_of(&name)).map_err(rejected)?;
+        *task = id.to_owned();
+        Ok(name)
+    }
+
+    /// Checks that the caller gains no privileges by entering a container.
+    pub fn check_entry(&self, member: &Member, id: &str) -> Result<(), Status> {
+        if self.caller.is_cluster_admin() {
+            return Ok(());
+        }
+        let unknown =
+            || Status::failed_precondition("this node does not know the container's task: try again");
+        let id: TaskId = id.parse().map_err(|_| unknown())?;
+        if let Some(state) = self.full_state() {
+            return host_access::check_entry(&state, &self.caller, state.task(id).ok_or_else(unknown)?)
+                .map_err(rejected);
+        }
+        let assignment = member.agent().assignment();
+        let task = assignment.tasks.get(&id).ok_or_else(unknown)?;
+        let spec = ServiceSpec {
+            task: task.spec.clone(),
+            ..ServiceSpec::new(&task.service_name, 1, ContainerSpec::new(""))
+        };
+        host_access::check_spec(&State::default(), &self.caller, &spec).map_err(rejected)?;
+        // A more privileged service may use the same ones.
+        if spec.task.volumes().next().is_some() || spec.task.payload_ids().next().is_some() {
+            return Err(self.needs_manager("enter a container with volumes, secrets or configs"));
+        }
+        Ok(())
+    }
+}
