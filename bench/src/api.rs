@@ -3,6 +3,8 @@
 //!
 //! The services are unschedulable, so ten thousand tasks stay pending and no container runs.
 
+mod grants;
+
 use super::figure::{Figure, Samples, Stat};
 use super::{log_progress, service, testbed::Testbed};
 use anyhow::{Context, Result, ensure};
@@ -40,8 +42,9 @@ const TASKS_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval between polls of the tasks.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Measures CPU usage for `seconds` each with and without event streams, and reads each list `trials` times.
-pub async fn run(testbed: &Testbed, seconds: u64, trials: usize) -> Result<Vec<Figure>> {
+/// Measures CPU usage for `seconds` each with and without event streams, and reads each list `trials` times. With
+/// `grants`, also measures the cost of authorization.
+pub async fn run(testbed: &Testbed, seconds: u64, trials: usize, grants: u16) -> Result<Vec<Figure>> {
     let node = testbed.wait_until_healthy().await?;
     let listener_cpu: Samples = [measure_listener_cpu(testbed, &node, seconds).await?].into_iter().collect();
     create_services(testbed, &node).await?;
@@ -68,7 +71,8 @@ pub async fn run(testbed: &Testbed, seconds: u64, trials: usize) -> Result<Vec<F
         )
         .map(|figure| figure.target("<=2")),
     ];
-    Ok(figures.into_iter().flatten().collect())
+    let authorization = grants::measure(testbed, &node, grants, trials).await?;
+    Ok(figures.into_iter().flatten().chain(authorization).collect())
 }
 
 /// A connection of a Docker client.

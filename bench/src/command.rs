@@ -24,6 +24,9 @@ pub struct Command {
     /// Busy threads per CPU during the elections benchmark; use 0 if the CPUs are already loaded
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(0..=64))]
     hogs: u16,
+    /// Number of grants to create in the api benchmark, which then also measures the cost of authorization
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=2_000))]
+    grants: u16,
     /// Number of nodes in the large cluster
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=5_000))]
     nodes: u32,
@@ -44,6 +47,10 @@ impl Command {
     /// # Errors
     /// As [`run`](crate::run).
     pub fn run(self, out: &mut impl Write) -> Result<ExitCode> {
+        anyhow::ensure!(
+            self.grants == 0 || self.kind == Kind::Api,
+            "--grants applies only to `rswarm bench api`"
+        );
         let trials = self.trials.map(usize::from);
         let default = if self.kind == Kind::Page { 20_000 } else { 30_000 };
         let size = Size { nodes: self.nodes, tasks: self.tasks.unwrap_or(default) };
@@ -52,6 +59,7 @@ impl Command {
             trials,
             seconds: self.seconds,
             hogs: self.hogs.into(),
+            grants: self.grants,
             name: self.name,
             size,
         };

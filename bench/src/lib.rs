@@ -108,6 +108,8 @@ pub struct Options {
     pub seconds: u64,
     /// Busy threads per CPU during the elections benchmark.
     pub hogs: usize,
+    /// The number of grants among which the API benchmark measures authorization; 0 skips that.
+    pub grants: u16,
     /// The name of the lab.
     pub name: String,
     /// The size of the cluster without containers.
@@ -281,7 +283,7 @@ async fn run_on_cluster(
         figures.extend(stack::run(&testbed, trials(5)).await.context("stack")?);
     }
     if options.kind == Kind::Api {
-        figures.extend(api::run(&testbed, options.seconds, trials(20)).await.context("api")?);
+        figures.extend(api::run(&testbed, options.seconds, trials(20), options.grants).await.context("api")?);
     }
     if options.kind == Kind::Observe {
         figures.extend(observe::run(&testbed, trials(40)).await.context("observe")?);

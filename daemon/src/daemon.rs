@@ -6,14 +6,12 @@
 use crate::address_change;
 use crate::agent::shutdown::{running_tasks, stop_containers};
 use crate::api;
-use crate::config::Config;
+use crate::api_listener::{self, DockerConnection};
+use crate::config::{Config, GroupSocket};
 use crate::handover;
 use crate::host::HostServices;
 use crate::membership::{Daemon, Membership};
-use crate::own_state::OwnState;
-use crate::rpc::access;
-use crate::rpc::forward;
-use crate::rpc::listen;
+use crate::rpc::{Connector, access, forward, unix_socket};
 use crate::systemd;
 use crate::task_sockets::{TaskSocket, TaskSockets};
 use anyhow::{Context, Result};
@@ -21,6 +19,7 @@ use futures_util::future::LocalBoxFuture;
 use rswarm_containers::executor::Executor;
 use rswarm_containers::image::{RegistrySettings, Store};
 use rswarm_containers::volume::VolumeStore;
+use rswarm_control::model::{ALL_NAMESPACES, AccessRole, Grant};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::windows;
 use std::fs::File;
@@ -29,26 +28,31 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 
 /// How long a graceful shutdown may take before the process exits anyway.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most open calls on one connection. The clients of the Docker API share one, and may follow many logs.
+const STREAMS_MAX: u32 = 8192;
 
-/// Runs a node until it receives a stop signal. Each container's Docker API socket is sent to `sockets`, and `state`
-/// is attached to this node.
+/// Runs a node until it receives a stop signal. Each container's Docker API socket is sent to `sockets`, and
+/// the connections of remote Docker clients to `docker`.
 pub fn run(
     config: Config,
     sockets: mpsc::Sender<TaskSocket>,
-    state: OwnState,
+    docker: mpsc::Sender<DockerConnection>,
 ) -> LocalBoxFuture<'static, Result<()>> {
     // Box the future: otherwise the calling crate would recompile this `async fn` and everything it calls, which is
     // most of the daemon.
-    Box::pin(run_parts(config, sockets, state))
+    Box::pin(run_parts(config, sockets, docker))
 }
 
-async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state: OwnState) -> Result<()> {
+async fn run_parts(
+    mut config: Config,
+    sockets: mpsc::Sender<TaskSocket>,
+    docker: mpsc::Sender<DockerConnection>,
+) -> Result<()> {
     let _locks = lock(&config)?;
     if let Err(error) = crate::machine::raise_file_limit() {
         tracing::warn!(%error, "cannot raise the open file limit");
@@ -71,7 +75,13 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
     // Install the handlers before creating the socket, so that a daemon that responds can also be stopped gracefully.
     let stop_signal = stop_signal()?;
     let stop = CancellationToken::new();
-    let incoming = listen::accept_unix(&config.socket, stop.clone()).await?;
+    let (connector, incoming) = Connector::new();
+    let admin = Grant::new(AccessRole::Admin, ALL_NAMESPACES);
+    unix_socket::serve(&config.socket, None, admin, connector.clone(), stop.clone()).await?;
+    if let Some(GroupSocket { path, group, grant }) = config.group_socket.clone() {
+        let served = unix_socket::serve(&path, Some(group), grant, connector.clone(), stop.clone()).await;
+        served.context("cannot use group-socket")?;
+    }
     let images = Store::open(config.state_dir.join("images"))
         .with_context(|| format!("cannot open the image store in {}", config.state_dir.display()))?;
     let volumes = VolumeStore::open(config.state_dir.join("volumes"), config.run_dir.join("mounts"))
@@ -80,7 +90,7 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
         .with_context(|| format!("cannot open the uploads in {}", config.state_dir.display()))?;
     let executor = open_executor(&config, "/sys/fs/cgroup").await?;
     let builder = crate::builds::open(&config, &executor, &images).await?;
-    let (task_sockets, from_containers) = TaskSockets::new(sockets);
+    let task_sockets = TaskSockets::new(sockets, connector);
     let activity = Arc::<crate::activity::EventLog>::default();
     let observer = activity.clone();
     volumes.set_observer(move |name, exists| observer.record_volume_event(name, exists));
@@ -96,13 +106,13 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
         task_sockets: Arc::new(task_sockets),
     };
     let daemon = Arc::new(Daemon::new(host_services, api::port::serve));
-    state.set(daemon.clone());
     let (mut first, resuming) = (None, stop.child_token());
     if !daemon.attempt_resume(&mut first).await {
         crate::background::spawn(daemon.clone().resume(resuming, first));
     }
 
     crate::background::spawn(address_change::watch_address(daemon.clone(), stop.child_token()));
+    crate::background::spawn(api_listener::run(daemon.clone(), docker, stop.child_token()));
 
     let owner = daemon.clone();
     let control = api::control::Control::new(Arc::new(move || owner.member().ok()));
@@ -112,25 +122,23 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
     let router = Server::builder()
         .initial_stream_window_size(windows::LOCAL_STREAM_BYTES)
         .initial_connection_window_size(windows::CONNECTION_BYTES)
+        .max_concurrent_streams(STREAMS_MAX)
         .layer(access::layer(daemon.clone()))
+        .layer(crate::scoped_names::layer())
         .layer(forward::layer(daemon.clone()))
-        .add_service(pb::tasks_server::TasksServer::new(control.clone()))
-        .add_service(pb::insight_server::InsightServer::new(control.clone()))
-        .add_service(pb::event_log_server::EventLogServer::new(control.clone()))
-        .add_service(pb::backups_server::BackupsServer::new(control.clone()))
-        .add_service(pb::cron_jobs_server::CronJobsServer::new(control.clone()))
+        .add_routes(control.routes())
+        .add_service(api::autolock::unlock_server(daemon.clone()))
         .add_service(api::builds::server(daemon.clone(), stop_builds.clone()))
         .add_service(api::registries::server(&daemon.host_services, manager))
         .add_service(pb::containers_server::ContainersServer::new(api::containers::ContainersService::new(
             daemon.clone(),
         )))
-        .add_service(pb::control_server::ControlServer::new(control).max_encoding_message_size(64 << 20))
         .add_service(api::uploads::Uploads::for_clients({
             let daemon = daemon.clone();
             move || daemon.member()
         }))
         .add_service(pb::local_server::LocalServer::new(api::local::Local::new(daemon.clone())));
-    let served = crate::background::spawn(router.serve_with_incoming(incoming.merge(from_containers)));
+    let served = crate::background::spawn(router.serve_with_incoming(incoming));
     tracing::info!(socket = %config.socket.display(), state = %config.state_dir.display(), "ready");
     systemd::notify("READY=1");
 
@@ -176,7 +184,8 @@ async fn run_parts(mut config: Config, sockets: mpsc::Sender<TaskSocket>, state:
     stop.cancel();
     served.abort();
     daemon.host_services.executor.remove_parent_cgroups().await;
-    for file in [&config.socket, &config.run_dir.join(RUN_LOCK)] {
+    let group_socket = config.group_socket.as_ref().map(|socket| &socket.path);
+    for file in group_socket.into_iter().chain([&config.socket, &config.run_dir.join(RUN_LOCK)]) {
         let _ = std::fs::remove_file(file);
     }
     Ok(())

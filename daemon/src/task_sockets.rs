@@ -2,25 +2,23 @@
 //! caller. The API is deliberately implemented elsewhere: each socket is handed to the API server, along with a way to
 //! connect to the daemon with the container's permissions.
 
-use crate::rpc::access::{IdentifiedConnection, Peer};
+use crate::rpc::Connector;
+use crate::rpc::access::Peer;
 use anyhow::{Context, Result};
 use rswarm_containers::executor::{Container, Executor, State};
-use rswarm_control::model::{ApiSocket, ContainerSpec, Mount};
+use rswarm_control::model::{ApiSocket, ContainerSpec, Identity, Mount, RuntimeOptions};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::net::UnixListener;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 /// The container label that holds the kind of socket. Also the prefix of the labels that hold its mount paths.
 const LABEL: &str = "rswarm.api";
-/// How many connections may wait to be accepted by the daemon.
-const ACCEPT_BACKLOG: usize = 64;
-
-type Connection = io::Result<IdentifiedConnection<UnixStream>>;
+/// The container label that lists the namespaces which the role covers.
+const NAMESPACES_LABEL: &str = "rswarm.socket-namespaces";
 
 /// A new socket in a container.
 pub struct TaskSocket {
@@ -38,7 +36,7 @@ pub struct TaskSocket {
 #[derive(Clone)]
 pub struct TaskAccess {
     peer: Peer,
-    connections: mpsc::Sender<Connection>,
+    connector: Connector,
 }
 
 impl TaskAccess {
@@ -47,37 +45,35 @@ impl TaskAccess {
     /// # Errors
     /// If the daemon is stopping, or has too many connections to accept.
     pub fn connect(&self) -> io::Result<UnixStream> {
-        let (near, far) = UnixStream::pair()?;
-        let connection = IdentifiedConnection::new(far, self.peer.clone());
-        let accepted = self.connections.try_send(Ok(connection));
-        accepted.map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
-        Ok(near)
+        self.connector.connect_as(self.peer.clone())
     }
 }
 
 /// All sockets in containers of this machine.
 pub struct TaskSockets {
     new_sockets: mpsc::Sender<TaskSocket>,
-    connections: mpsc::Sender<Connection>,
+    connector: Connector,
     /// The open sockets, by container ID.
     open: Mutex<BTreeMap<String, CancellationToken>>,
 }
 
 impl TaskSockets {
-    /// Sends new sockets to `offered`. Also returns the stream of connections made with containers' permissions.
-    pub fn new(offered: mpsc::Sender<TaskSocket>) -> (Self, ReceiverStream<Connection>) {
-        let (arrived, arrivals) = mpsc::channel(ACCEPT_BACKLOG);
-        (
-            Self { new_sockets: offered, connections: arrived, open: Mutex::default() },
-            ReceiverStream::new(arrivals),
-        )
+    /// Sends new sockets to `offered`.
+    pub fn new(offered: mpsc::Sender<TaskSocket>, connector: Connector) -> Self {
+        Self { new_sockets: offered, connector, open: Mutex::default() }
+    }
+
+    /// Connects to the daemon.
+    pub fn connector(&self) -> &Connector {
+        &self.connector
     }
 
     /// Listens on a container's socket, if it has one. Does nothing if the socket is already open.
     pub async fn open(&self, executor: &Executor, container: &Container) -> Result<()> {
         let id = &container.id;
-        let kind = container.labels.get(LABEL).and_then(|name| ApiSocket::from_name(name));
-        let (Some(task), Some(socket)) = (id.parse().ok(), kind) else { return Ok(()) };
+        let (Some(task), Some(identity)) = (id.parse().ok(), socket_identity(container)) else {
+            return Ok(());
+        };
         if self.sockets().contains_key(id) {
             return Ok(());
         }
@@ -87,7 +83,7 @@ impl TaskSockets {
         let permit =
             self.new_sockets.reserve().await.context("the Docker API server is not running on this node")?;
         let access =
-            TaskAccess { peer: Peer::Container { task, socket }, connections: self.connections.clone() };
+            TaskAccess { peer: Peer::Container { task, identity }, connector: self.connector.clone() };
         let ended = CancellationToken::new();
         self.sockets().insert(id.clone(), ended.clone());
         permit.send(TaskSocket { task: id.clone(), listener, access, ended });
@@ -110,6 +106,18 @@ impl TaskSockets {
     }
 }
 
+/// The identity of the clients of a container's socket, from its [`labels`].
+fn socket_identity(container: &Container) -> Option<Arc<Identity>> {
+    let namespaces = container.labels.get(NAMESPACES_LABEL).into_iter().flat_map(|list| list.split(','));
+    let options = RuntimeOptions {
+        api: ApiSocket::from_name(container.labels.get(LABEL)?)?,
+        api_namespaces: namespaces.map(str::to_owned).collect(),
+        ..RuntimeOptions::default()
+    };
+    let identity = options.socket_identity(container.labels.get("rswarm.service")?)?;
+    Some(Arc::new(Identity { address: crate::machine::hostname(), ..identity }))
+}
+
 /// Whether a container gets a socket of its own in place of this mount.
 pub fn is_replaced(spec: &ContainerSpec, mount: &Mount) -> bool {
     spec.replaces_socket_mount(mount)
@@ -127,6 +135,8 @@ pub fn labels(spec: &ContainerSpec) -> Vec<(String, String)> {
     let mut labels: Vec<_> = paths.map(|(order, path)| (format!("{LABEL}.{order:03}"), path)).collect();
     if !labels.is_empty() {
         labels.push((LABEL.to_owned(), spec.options.api.name().to_owned()));
+        let namespaces = &spec.options.api_namespaces;
+        labels.extend((!namespaces.is_empty()).then(|| (NAMESPACES_LABEL.to_owned(), namespaces.join(","))));
     }
     labels
 }

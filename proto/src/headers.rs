@@ -14,6 +14,13 @@ pub fn request_id(random: [u8; 16]) -> MetadataValue<Ascii> {
     MetadataValue::try_from(id).expect("digits are ASCII")
 }
 
+/// Header with the namespace that a call selects, or `*` for none. Responses repeat it.
+pub const NAMESPACE: &str = "rswarm-namespace";
+/// Header with the value `docker` in the calls that the Docker API makes for its clients.
+pub const FRONT_END: &str = "rswarm-front-end";
+/// Header with the address of the client for which a server in the daemon's own process makes a call.
+pub const CLIENT_ADDRESS: &str = "rswarm-client-address";
+
 /// Header of a read that accepts stale state.
 pub const STALE: &str = "rswarm-stale";
 /// Header of a call that accepts masked values and omitted log lines. A worker forwards it to a manager if
@@ -25,7 +32,16 @@ const INDEX_HEADER: &str = "rswarm-stale-index";
 const STALENESS_MS: &str = "rswarm-stale-unheard-ms";
 
 /// Calls that only read the state. Any manager serves them.
-const READ_METHODS: [&str; 11] = [
+const READ_METHODS: &[&str] = &[
+    "/rswarm.v1.Accounts/WhoAmI",
+    "/rswarm.v1.Accounts/ListUsers",
+    "/rswarm.v1.Accounts/ListGrants",
+    "/rswarm.v1.Accounts/ListTokens",
+    "/rswarm.v1.Accounts/GetAccessSettings",
+    "/rswarm.v1.Audit/ListAuditRecords",
+    "/rswarm.v1.Login/GetLoginInfo",
+    "/rswarm.v1.Namespaces/ListNamespaces",
+    "/rswarm.v1.Namespaces/GetNamespaceUsage",
     "/rswarm.v1.Backups/ListBackupPolicies",
     "/rswarm.v1.CronJobs/ListCronJobs",
     "/rswarm.v1.Control/ListRoutes",

@@ -13,10 +13,11 @@ mod warnings;
 
 pub use warnings::request_warnings;
 
-use crate::admission::{Rejection, Request, RequestResult, admit};
+use crate::access::Caller;
+use crate::admission::{Rejection, Request, RequestResult, admit_as};
 use crate::convergence;
 use crate::ids::{NodeId, ServiceId};
-use crate::model::{Meta, Mode, Network, Node, Resources, ServiceSpec, Task};
+use crate::model::{Meta, Mode, Network, Node, Resources, ServiceSpec, Task, namespace_of};
 use crate::state::State;
 use crate::time::Timestamp;
 use difference::Difference;
@@ -88,7 +89,17 @@ pub fn simulate(
     request: &Request,
     now: Timestamp,
 ) -> Result<(DryRunOutcome, RequestResult), Rejection> {
-    let (changes, response) = admit(state, request, now)?;
+    simulate_as(state, &Caller::root(), request, now)
+}
+
+/// Simulates a caller's request on the whole state. The outcome omits the tasks of namespaces in which it has no role.
+pub fn simulate_as(
+    state: &State,
+    caller: &Caller,
+    request: &Request,
+    now: Timestamp,
+) -> Result<(DryRunOutcome, RequestResult), Rejection> {
+    let (changes, response) = admit_as(state, caller, None, request, now)?;
     let mut simulation = Simulation::new(state, now);
     if !changes.is_empty() {
         simulation
@@ -99,6 +110,11 @@ pub fn simulate(
     let finished = simulation.run_to_completion();
     let end = simulation.state();
     let mut affected = affected_services(state, &requested, end, simulation.changed_services());
+    affected.retain(|id| {
+        let name = end.service(*id).or_else(|| state.service(*id)).map(|service| &service.spec.name);
+        let name = name.or_else(|| state.tasks_of(*id).next().map(|task| &task.service_name));
+        name.is_some_and(|name| caller.role_in(namespace_of(name)).is_some())
+    });
     // Changes that would happen without the request are left out.
     let is_requested = |id: &ServiceId| comparable_spec(state, *id) != comparable_spec(&requested, *id);
     if !affected.iter().all(is_requested) {

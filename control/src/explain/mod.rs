@@ -6,6 +6,7 @@
 
 mod cron;
 mod node;
+mod priority;
 mod service;
 mod task;
 
@@ -94,8 +95,20 @@ pub fn explain(
         ObjectRef::Service(service) => {
             state.service(service).map(|service| explainer.explain_service(service))
         }
-        ObjectRef::Node(node) => state.node(node).map(|node| explainer.explain_node(node)),
+        ObjectRef::Node(node) => state.node(node).map(|node| explainer.explain_node(node, state)),
     }
+}
+
+/// Like [`explain`], for a node. It names only the objects in `view`, but its totals are those of the whole `state`.
+pub fn explain_node_in_view(
+    state: &State,
+    view: &State,
+    heartbeats: &Heartbeats,
+    now: Timestamp,
+    node: NodeId,
+) -> Option<Explanation> {
+    let pending_waits = control_loop::pending_waits(state, heartbeats, now);
+    Some(Explainer { state: view, heartbeats, now, pending_waits }.explain_node(view.node(node)?, state))
 }
 
 /// Like [`explain`], for a cron job.
@@ -151,6 +164,7 @@ fn describe_wait_reason(why: WaitReason) -> &'static str {
         WaitReason::MonitorPeriod => "the monitor period of the new tasks",
         WaitReason::HealthyTime => "the new task to stay up for the configured healthy time",
         WaitReason::Turn => "other slots of the service to be replaced first",
+        WaitReason::DisruptionBudget => "other tasks of the service to become available (--max-disrupted)",
         WaitReason::Deadline => "progress: the update fails if no new task starts",
         WaitReason::HeartbeatTimeout => "a heartbeat, or its tasks will be rescheduled",
     }

@@ -7,15 +7,17 @@ use crate::model::{Availability, Effect, Node, NodeStatus, Task};
 use crate::plan::WaitSubject;
 use crate::problems::{self, Subject};
 use crate::scheduler::{DisplayBytes, DisplayCpus};
+use crate::state::State;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Explainer<'_> {
-    pub(super) fn explain_node(&self, node: &Arc<Node>) -> Explanation {
+    pub(super) fn explain_node(&self, node: &Arc<Node>, whole: &State) -> Explanation {
         let (name, id) = (node.hostname.clone(), node.id.to_string());
         let live: Vec<&Arc<Task>> = self.state.tasks_on(node.id).filter(|task| task.is_live()).collect();
+        let all: Vec<&Arc<Task>> = whole.tasks_on(node.id).filter(|task| task.is_live()).collect();
         let mut explanation =
-            Explanation { id, name, summary: summarize(node, live.len()), ..Explanation::default() };
+            Explanation { id, name, summary: summarize(node, all.len()), ..Explanation::default() };
         if node.status == NodeStatus::Down && !node.description.shutting_down {
             explanation.summary = self.describe_node_loss(&live);
         }
@@ -26,12 +28,15 @@ impl Explainer<'_> {
         if let Some(last) = self.heartbeats.last_heartbeat_at(node.id) {
             explanation.facts.push(("Heard", format!("{:.1} s ago", self.now.since(last).as_secs_f32())));
         }
-        explanation.facts.push(("Reserved", format_reservations(node, &live)));
+        explanation.facts.push(("Reserved", format_reservations(node, &all)));
         let mut services: BTreeMap<&str, u32> = BTreeMap::new();
         for task in live.iter().filter(|task| task.is_wanted()) {
             *services.entry(&task.service_name).or_default() += 1;
         }
-        let runs: Vec<String> = services.iter().map(|(name, count)| format!("{name} ×{count}")).collect();
+        let mut runs: Vec<String> = services.iter().map(|(name, count)| format!("{name} ×{count}")).collect();
+        if all.len() > live.len() {
+            runs.push(format!("{} in other namespaces", all.len() - live.len()));
+        }
         explanation.facts.push(("Tasks", if runs.is_empty() { "none".into() } else { runs.join(", ") }));
         for condition in conditions::active_conditions(self.state, node) {
             let problem = problems::condition_problem(Some(self.state), Subject::Cluster, condition);

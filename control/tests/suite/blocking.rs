@@ -56,7 +56,6 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
             ("daemon/src/gateway/mod.rs", "stop_gateways run start"),
             ("daemon/src/gateway/tasks.rs", "listen"),
             ("daemon/src/handover.rs", "hand_over"),
-            ("daemon/src/rpc/listen.rs", "accept_unix"),
         ],
     ),
     (
@@ -64,7 +63,7 @@ const ALLOWED: &[(&str, &[(&str, &str)])] = &[
         &[
             ("containers/src/executor/leftovers.rs", "open"),
             ("containers/src/executor/lifecycle.rs", "open_and_adopt adopt_containers recover_state"),
-            ("containers/src/image/credentials.rs", "update_auth_file"),
+            ("containers/src/image/login_file.rs", "read_logins store_logins"),
             ("containers/src/image/incoming.rs", "incoming_blob"),
             ("daemon/src/agent/route_ports.rs", "add_exposed_port"),
             ("daemon/src/api/local/membership.rs", "remove_membership_files"),

@@ -36,7 +36,7 @@ impl Control {
 
     pub(super) async fn internal_ca(&self) -> Result<pb::GetInternalCaResponse, Status> {
         self.read_linearizable().await?;
-        let root = InternalRootCa::get_or_create(&self.cluster()?)
+        let root = InternalRootCa::get_or_create(&self.cluster()?.unrestricted())
             .await
             .map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
         Ok(pb::GetInternalCaResponse { cert_pem: root.cert_pem })

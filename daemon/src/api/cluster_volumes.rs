@@ -6,10 +6,11 @@ use crate::rpc::Stream;
 use crate::rpc::dial::Purpose;
 use pb::change_volume_request::{Action, Adopt, Move};
 use pb::list_cluster_volumes_response::{Copy, Listed};
+use rswarm_control::access::Action::WriteVolume;
 use rswarm_control::admission::{self, VolumeAction, find_node, has_level};
 use rswarm_control::model::CopyLocation;
 use rswarm_control::state::State;
-use rswarm_control::{level, volumes};
+use rswarm_control::{host_access, level, volumes};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_client::AgentClient;
 use std::time::Duration;
@@ -51,7 +52,9 @@ impl Control {
             let copies = response.map(|response| response.copies).unwrap_or_default().into_iter();
             copies.map(move |copy| pb::measure_volumes_response::Copy { node: node.id.to_string(), ..copy })
         });
-        Ok(pb::MeasureVolumesResponse { copies: copies.collect() })
+        Ok(pb::MeasureVolumesResponse {
+            copies: copies.filter(|copy| self.caller().sees(&copy.name)).collect(),
+        })
     }
 
     pub(super) async fn act_on_volume(
@@ -60,6 +63,7 @@ impl Control {
     ) -> Result<pb::ChangeVolumeResponse, Status> {
         let request_id = request_id(&request)?;
         let pb::ChangeVolumeRequest { name, action } = request.into_inner();
+        self.require_on(WriteVolume, &name)?;
         let action = match action.ok_or_else(|| Status::invalid_argument("action: is missing"))? {
             Action::Move(Move { to, downtime_max_ns }) => VolumeAction::Move {
                 to: Some(to).filter(|to| !to.is_empty()),
@@ -84,6 +88,9 @@ impl Control {
     ) -> Result<Stream<pb::ExportVolumeChunk>, Status> {
         let state = self.read_linearizable().await?;
         has_level(&state, level::VOLUME_OBJECTS).map_err(rejected)?;
+        self.require_on(WriteVolume, &request.name)?;
+        host_access::check_volume_use(&*self.unrestricted_state()?, self.caller(), &request.name)
+            .map_err(rejected)?;
         let node = match request.node.as_str() {
             "" => volumes::node_with_copy(&state, &request.name).map_err(rejected)?,
             node => find_node(&state, node).map_err(rejected)?,
@@ -95,6 +102,7 @@ impl Control {
             .probed_channel(&node.id.to_string(), &node.addr, Purpose::Volumes)
             .await
             .map_err(unreachable)?;
+        self.audit_call("volume.export", &request.name, format!("node={}", node.hostname));
         Ok(Box::pin(AgentClient::new(channel).export_volume(request).await?.into_inner()))
     }
 }

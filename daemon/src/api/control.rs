@@ -1,5 +1,7 @@
 //! Handles requests about the cluster's objects. Runs on the leader, to which other managers forward calls.
 
+mod caller;
+mod per_call;
 mod services;
 
 use super::certificates;
@@ -15,16 +17,17 @@ use crate::identity::token;
 use crate::manager::Manager;
 use crate::manager::cluster::{Cluster, rejection_status};
 use crate::member::Member;
-use crate::rpc::container_access::{forwarding_worker, is_worker};
+use crate::rpc::access::{ConfirmedState, calling_node};
 use crate::rpc::dial::Dialer;
 use crate::rpc::stale::{self, ReadView};
 use crate::rpc::{Reply, Stream, stream_from_channel};
+use rswarm_control::access::{self, Action, Caller};
 use rswarm_control::admission::{
-    DataPolicy, NetworkSpec, NodeUpdate, Rejection, Request as AdmissionRequest, RequestResult, find_network,
-    find_node, find_running_task, find_service, no_such_service_or_task,
+    self, DataPolicy, NetworkSpec, NodeUpdate, Rejection, Request as AdmissionRequest, RequestResult,
+    find_network, find_node, find_running_task, find_service, no_such_service_or_task,
 };
 use rswarm_control::model::{
-    Availability, NodeStatus, PlacementStrategy, Role, SecretString, Service, ServiceSpec,
+    Availability, NodeStatus, PlacementStrategy, Role, SecretString, Service, ServiceSpec, local_name,
 };
 use rswarm_control::rollout::RequestCommit;
 use rswarm_control::state::{ParseRequestIdError, RequestId, State};
@@ -38,9 +41,10 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
-/// The gRPC services `Control` and `Tasks`.
+/// The gRPC services about the cluster, bound to one caller.
 #[derive(Clone)]
 pub struct Control {
+    caller: Arc<Caller>,
     member: Arc<dyn Fn() -> Option<Arc<Member>> + Send + Sync>,
     manager: Arc<dyn Fn() -> Option<Arc<Manager>> + Send + Sync>,
     dialer: Arc<dyn Fn() -> Option<Arc<Dialer>> + Send + Sync>,
@@ -60,11 +64,12 @@ impl Control {
         Self::new(Arc::new(move || Some(member.clone())))
     }
 
-    /// Creates a service that looks up this machine's current member, if any, on each call.
+    /// Creates a service that looks up this machine's current member, if any, on each call. It acts as a cluster admin.
     pub fn new(member: Arc<dyn Fn() -> Option<Arc<Member>> + Send + Sync>) -> Self {
         let (of_manager, of_dialer, of_host) = (member.clone(), member.clone(), member.clone());
         let of_agent = member.clone();
         Self {
+            caller: Arc::new(Caller::root()),
             member: member.clone(),
             manager: Arc::new(move || of_manager()?.manager()),
             dialer: Arc::new(move || Some(of_dialer()?.dialer().clone())),
@@ -87,7 +92,7 @@ impl Control {
     }
 
     pub(super) fn cluster(&self) -> Result<Cluster, Status> {
-        Ok(self.manager()?.cluster().clone())
+        Ok(self.manager()?.cluster().for_caller(self.caller.clone()))
     }
 
     /// Waits until the node's Raft voter status matches its new role. Returns `false` on timeout.
@@ -110,10 +115,15 @@ impl Control {
     pub(super) async fn read_state<T>(&self, request: &Request<T>) -> Result<ReadView, Status> {
         let cluster = self.cluster()?;
         if request.metadata().get(STALE).is_none() {
-            return Ok(ReadView { state: cluster.read_linearizable().await?, age: None });
+            let is_current = request.extensions().get::<ConfirmedState>().is_some();
+            let state = if is_current { cluster.state() } else { cluster.read_linearizable().await? };
+            return Ok(ReadView { state, age: None });
         }
         let state = match (self.member)() {
-            Some(member) => local_tasks::with_local_reports(cluster.state(), &member),
+            Some(member) => access::view(
+                &local_tasks::with_local_reports(self.unrestricted_state()?, &member),
+                &self.caller,
+            ),
             None => cluster.state(),
         };
         let age = Some(stale::state_age(&state, &cluster.log().status()));
@@ -136,14 +146,16 @@ impl Control {
     pub(super) async fn commit(
         &self,
         request_id: Option<RequestId>,
-        operation: AdmissionRequest,
+        mut operation: AdmissionRequest,
     ) -> Result<(RequestResult, Arc<State>, RequestCommit), Status> {
-        let cluster = self.cluster()?;
+        let (cluster, state) = (self.cluster()?, self.unrestricted_state()?);
         let earlier = request_id
-            .filter(|_| is_repeated(&cluster.state(), request_id))
-            .and_then(|id| cluster.state().request_applied_at(id));
+            .filter(|_| is_repeated(&state, request_id))
+            .and_then(|id| state.request_applied_at(id));
         if earlier.is_none() {
-            self.check_uploads(&cluster.state(), &operation).await?;
+            admission::authorize(&state, &self.caller, &operation).map_err(rejected)?;
+            self.check_sources(&mut operation).await?;
+            self.check_uploads(&state, &operation).await?;
         }
         let (response, index) = cluster.admit_once(request_id, &operation).await?;
         Ok((response, cluster.state(), earlier.map_or(RequestCommit::Index(index), RequestCommit::At)))
@@ -155,6 +167,13 @@ impl Control {
         operation: &AdmissionRequest,
     ) -> Result<(), Status> {
         let member = self.member()?;
+        // The check reads volumes on other nodes, before admission has rejected those of other namespaces.
+        if !self.caller.is_cluster_admin()
+            && admission::introduced_uploads(state, operation).into_iter().next().is_some()
+        {
+            let now = clock::cluster_time_after(state.cluster_time());
+            admission::admit_as(state, &self.caller, None, operation, now).map_err(rejected)?;
+        }
         super::upload_checks::check(&member, state, operation).await
     }
 }
@@ -284,6 +303,7 @@ impl pb::control_server::Control for Control {
             cert_expiry_ns: cluster.settings.cert_expiry.as_nanos() as u64,
             address_pools: cluster.settings.address_pools.iter().map(ToString::to_string).collect(),
             address_pool_prefix: cluster.settings.address_pool_prefix.into(),
+            autolock: !cluster.unlock_key_id.is_empty(),
             http_labels: cluster.settings.http_labels,
             acme: cluster.settings.acme.as_ref().map(Into::into),
             certificates: certificates::ordered_certificates(&view_state.state),
@@ -295,8 +315,9 @@ impl pb::control_server::Control for Control {
     }
 
     async fn list_routes(&self, request: Request<pb::ListRoutesRequest>) -> Reply<pb::ListRoutesResponse> {
-        let view_state = self.read_state(&request).await?;
-        let listed = routes::list(&view_state.state, request.get_ref())?;
+        // The status of a route depends on the routes, ports and certificates of all namespaces.
+        let view_state = self.for_caller(Arc::new(Caller::root())).read_state(&request).await?;
+        let listed = routes::list_for(&view_state.state, &self.caller, request.get_ref())?;
         view_state.respond(listed)
     }
 
@@ -371,7 +392,9 @@ impl pb::control_server::Control for Control {
         &self,
         _: Request<pb::GetJoinTokensRequest>,
     ) -> Reply<pb::GetJoinTokensResponse> {
-        join_tokens(&*self.read_linearizable().await?).map(Response::new)
+        let tokens = join_tokens(&*self.read_linearizable().await?)?;
+        self.audit_call("join-token.read", "", String::new());
+        Ok(Response::new(tokens))
     }
 
     async fn rotate_join_token(
@@ -599,9 +622,9 @@ impl pb::control_server::Control for Control {
         &self,
         request: Request<pb::ListContentsRequest>,
     ) -> Reply<pb::ListContentsResponse> {
-        let (view_state, is_worker) = (self.read_state(&request).await?, is_worker(&request));
+        let view_state = self.read_state(&request).await?;
         let mut request = request.into_inner();
-        request.with_bytes &= !is_worker;
+        request.with_bytes &= !self.is_called_by_worker();
         view_state.respond(contents::list(&view_state.state, &request)?)
     }
 
@@ -640,13 +663,22 @@ impl pb::control_server::Control for Control {
         let request = request.into_inner();
         let service = match find_service(&state, &request.service) {
             Ok(service) => Some(service.id),
-            Err(Rejection::NotFound(_)) if request.removal => request.service.parse().ok(),
+            Err(Rejection::NotFound(_)) if request.removal => {
+                let id = local_name(&request.service).parse().ok();
+                id.filter(|id| self.caller.sees_everything() || state.tasks_of(*id).next().is_some())
+            }
             Err(error) => return Err(rejected(error)),
         };
         let (sender, receiver) = mpsc::channel(16);
         match service {
             Some(service) => {
-                crate::background::spawn(watch::stream_progress(cluster, service, request, sender));
+                // Whether a task fits depends on all namespaces. The progress names only the service's own tasks.
+                crate::background::spawn(watch::stream_progress(
+                    cluster.unrestricted(),
+                    service,
+                    request,
+                    sender,
+                ));
             }
             None => {
                 let state = pb::service_progress::State::Removed.into();
@@ -659,20 +691,26 @@ impl pb::control_server::Control for Control {
     type LogsStream = Stream<pb::LogLine>;
 
     async fn logs(&self, request: Request<pb::LogsRequest>) -> Reply<Self::LogsStream> {
-        let (state, worker) = (self.read_linearizable().await?, forwarding_worker(&request)?);
+        let state = self.read_linearizable().await?;
+        let worker = self.is_called_by_worker().then(|| calling_node(&request)).transpose()?;
         let request = request.into_inner();
         let target = match find_service(&state, &request.of) {
-            Ok(service) => LogTarget::Service(service.id),
+            Ok(service) => {
+                self.require_on(Action::ReadLogs, &service.spec.name)?;
+                LogTarget::Service(service.id)
+            }
             Err(Rejection::NotFound(_)) => {
                 let task = find_running_task(&state, &request.of)
                     .map_err(|_| rejected(no_such_service_or_task(&state, &request.of)))?;
+                self.require_on(Action::ReadLogs, &task.service_name)?;
                 logs::check(&task, worker)?;
                 LogTarget::Task(task.id)
             }
             Err(error) => return Err(rejected(error)),
         };
         let dialer = self.dialer()?;
-        let view = self.cluster()?.view().clone();
+        // The target is authorized, so following it needs no new view for each change of the state.
+        let view = self.cluster()?.unrestricted().view().clone();
         let (sender, receiver) = mpsc::channel(256);
         let wanted = LogSelection { target, worker };
         crate::background::spawn(logs::collect(view, wanted, request, dialer, sender));

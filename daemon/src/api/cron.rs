@@ -1,9 +1,8 @@
 //! Handles requests about cron jobs.
 
 use super::control::{Control, is_repeated, parse_spec, rejected, request_id};
-use super::hidden;
 use crate::rpc::Reply;
-use crate::rpc::container_access::is_viewer;
+use rswarm_control::access::Action;
 use rswarm_control::admission::{CronAction, Request as AdmissionRequest, find_cron_job};
 use rswarm_control::model::{CronJob, CronSpec};
 use rswarm_control::state::{RequestId, State};
@@ -26,10 +25,7 @@ impl pb::cron_jobs_server::CronJobs for Control {
             "" => view.state.cron_jobs().cloned().collect(),
             name => vec![find_cron_job(&view.state, name).map_err(rejected)?],
         };
-        let mut cron_jobs: Vec<pb::CronJob> = jobs.iter().map(|job| pb::CronJob::from(&**job)).collect();
-        if is_viewer(&request) {
-            cron_jobs.iter_mut().filter_map(|job| job.job.as_mut()).for_each(hidden::mask_service_spec);
-        }
+        let cron_jobs = jobs.iter().map(|job| pb::CronJob::from(&**job)).collect();
         view.respond(pb::ListCronJobsResponse { cron_jobs })
     }
 
@@ -93,6 +89,7 @@ impl Control {
         let spec =
             CronSpec::try_from(spec).map_err(|error| Status::invalid_argument(format!("spec.{error}")))?;
         let mut job = Box::new(parse_spec(job)?);
+        self.require_on(Action::WriteCronJob, &job.name)?;
         let (name, state) = (job.name.clone(), self.read_linearizable().await?);
         if is_repeated(&state, request_id) {
             return put_response(&state, &name, Vec::new());
@@ -106,7 +103,7 @@ impl Control {
             false => CronAction::Create { spec, job, networks },
         };
         let (state, _) = self.change_cron_job(request_id, &name, action).await?;
-        warnings.extend(cron_job_warnings(&state, &name));
+        warnings.extend(cron_job_warnings(&*self.unrestricted_state()?, &name));
         put_response(&state, &name, warnings)
     }
 
@@ -117,6 +114,8 @@ impl Control {
         name: &str,
         action: CronAction,
     ) -> Result<(Arc<State>, WallTime), Status> {
+        // The response is read from the caller's view. Admission checks the action itself.
+        self.require_on(Action::ReadObjects, name)?;
         let now = self.manager()?.wall_time().await?;
         let (_, state) = self
             .admit(request_id, AdmissionRequest::ChangeCronJob { name: name.to_owned(), action, now })

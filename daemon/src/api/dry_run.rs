@@ -5,14 +5,17 @@ use super::insight::DecisionInputs;
 use super::{contents, set, set_images};
 use prost::Message;
 use rswarm_control::PayloadId;
+use rswarm_control::access::{Action, Caller};
 use rswarm_control::admission::{
-    DeclaredSet, Request as AdmissionRequest, RequestResult, find_content, find_release, find_service,
+    DeclaredSet, Request as AdmissionRequest, RequestResult, authorize, find_content, find_release,
+    find_service,
 };
-use rswarm_control::dry_run::{self, DryRunOutcome, simulate};
+use rswarm_control::dry_run::{self, DryRunOutcome, simulate_as};
 use rswarm_control::state::{State, UNREFERENCED_PAYLOAD_TTL};
 use rswarm_control::volumes;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::planned_request::What;
+use std::sync::Arc;
 use tonic::Status;
 
 /// The format version of plan files.
@@ -31,9 +34,11 @@ impl Control {
         let cluster =
             decision_inputs.state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
         let operation = self.to_admission_request(request.clone())?;
+        authorize(&decision_inputs.state, self.caller(), &operation).map_err(rejected)?;
+        self.check_upload_owners(&operation).await?;
         self.check_uploads(&decision_inputs.state, &operation).await?;
         warnings.extend(dry_run::request_warnings(&decision_inputs.state, &operation, decision_inputs.now));
-        let (outcome, _) = run_simulation(decision_inputs, operation).await?;
+        let (outcome, _) = run_simulation(decision_inputs, self.caller().clone(), operation).await?;
         let response = pb::Rehearsal::from(&outcome);
         let plan = pb::Plan {
             format: PLAN_FORMAT,
@@ -67,16 +72,19 @@ impl Control {
         let planned = DryRunOutcome::try_from(plan.outcome.ok_or_else(missing)?)
             .map_err(|error| Status::invalid_argument(format!("outcome.{error}")))?;
         let operation = self.to_admission_request(plan.request.ok_or_else(missing)?)?;
-        check_payloads(&decision_inputs.state, &operation)?;
-        let (outcome, _) = run_simulation(decision_inputs, operation.clone()).await?;
+        authorize(&decision_inputs.state, self.caller(), &operation).map_err(rejected)?;
+        check_payloads(&self.cluster()?.state(), &operation)?;
+        let (outcome, _) = run_simulation(decision_inputs, self.caller().clone(), operation.clone()).await?;
         if let Some(moved) = planned.describe_drift(&outcome) {
             return Err(Status::failed_precondition(format!(
                 "the plan is out of date: {moved}\nhelp: review the current changes with --dry-run, and create a new plan"
             )));
         }
-        let before = self.cluster()?.state();
+        // The request is authorized, but the plan may be from another namespace than the selected one.
+        let before = self.unrestricted_state()?;
         let set = declared_set(&operation, &before);
-        let (reply, state, commit) = self.commit(None, operation).await?;
+        let (reply, _, commit) = self.commit(None, operation).await?;
+        let state = self.unrestricted_state()?;
         let mut response = pb::ApplyPlanResponse::default();
         match reply {
             RequestResult::Service(id) => {
@@ -122,6 +130,7 @@ impl Control {
         match &mut request.what {
             Some(What::CreateService(create)) => {
                 let mut spec = control::parse_spec(create.spec.take())?;
+                self.require_on(Action::WriteService, &spec.name)?;
                 let mut warnings = self.pin_digests(origin_node, &mut spec, None).await?.warnings;
                 warnings.extend(volumes::missing_data_warnings(&state, &spec, None));
                 create.spec = Some((&spec).into());
@@ -130,6 +139,7 @@ impl Control {
             Some(What::UpdateService(update)) => {
                 let before = find_service(&state, &update.service).map_err(rejected)?;
                 let mut spec = control::parse_spec(update.spec.take())?;
+                self.prepare_update(&before, &mut spec)?;
                 let mut warnings =
                     self.pin_digests(origin_node, &mut spec, Some(&before.spec)).await?.warnings;
                 warnings.extend(volumes::missing_data_warnings(&state, &spec, Some(&before.spec)));
@@ -148,7 +158,7 @@ impl Control {
                 Ok(Vec::new())
             }
             Some(What::ApplySet(wire)) => {
-                let mut set = set::read(wire.clone())?;
+                let mut set = self.read_own_set(wire.clone())?;
                 if !wire.supports_schedules {
                     rswarm_control::admission::check_older_client(&state, &set).map_err(rejected)?;
                 }
@@ -297,10 +307,11 @@ fn referenced_payloads(operation: &AdmissionRequest, state: &State) -> Vec<(Stri
 /// Runs the dry run on a blocking thread: a large update has many steps, which must not delay other calls.
 async fn run_simulation(
     decision_inputs: DecisionInputs,
+    caller: Arc<Caller>,
     operation: AdmissionRequest,
 ) -> Result<(DryRunOutcome, RequestResult), Status> {
     let played = crate::background::spawn_blocking(move || {
-        simulate(&decision_inputs.state, &operation, decision_inputs.now)
+        simulate_as(&decision_inputs.state, &caller, &operation, decision_inputs.now)
     })
     .await;
     played.map_err(|error| Status::internal(format!("the dry run failed: {error}")))?.map_err(rejected)

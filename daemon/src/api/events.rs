@@ -7,7 +7,7 @@ use rswarm_control::events::Event;
 use rswarm_proto::errors;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tonic::{Request, Response};
 
@@ -19,29 +19,25 @@ impl pb::event_log_server::EventLog for Control {
     type EventsStream = Stream<pb::EventBatch>;
 
     async fn events(&self, request: Request<pb::EventsRequest>) -> Reply<Self::EventsStream> {
-        let manager = self.manager().map_err(|_| {
+        let cluster = self.cluster().map_err(|_| {
             errors::Reason::NotManager.status(" and does not store events\nhelp: run the command on a manager; `rswarm status` lists the managers")
         })?;
-        let view = manager.cluster().view().clone();
+        let view = cluster.view().clone();
         let (sender, receiver) = mpsc::channel(16);
-        let is_viewer = crate::rpc::container_access::is_viewer(&request);
-        crate::background::spawn(send_events(view, request.into_inner(), is_viewer, sender));
+        crate::background::spawn(send_events(view, request.into_inner(), sender));
         Ok(Response::new(stream_from_channel(receiver)))
     }
 }
 
 /// Sends the requested events until all are sent, or until the client disconnects.
-async fn send_events(
-    view: StateView,
-    request: pb::EventsRequest,
-    is_viewer: bool,
-    sink: Sink<pb::EventBatch>,
-) {
+async fn send_events(view: StateView, request: pb::EventsRequest, sink: Sink<pb::EventBatch>) {
     let mut watch = view.watch();
     let mut last_sent = None;
     loop {
         watch.mark_unchanged();
+        let started = Instant::now();
         let state = view.state();
+        let view_time = started.elapsed();
         let new_events: Vec<Arc<Event>> = {
             let after = last_sent.unwrap_or_default();
             // Searched from the end, because most events have been sent already.
@@ -64,9 +60,6 @@ async fn send_events(
                 forgotten: 0,
             })
             .collect();
-        if is_viewer {
-            batches.iter_mut().flat_map(|batch| &mut batch.events).for_each(super::hidden::mask_event);
-        }
         if forgotten != 0 {
             batches.insert(0, pb::EventBatch { events: Vec::new(), forgotten });
         }
@@ -81,6 +74,10 @@ async fn send_events(
         };
         if !request.follow || remaining.is_zero() {
             return;
+        }
+        // In a large, busy cluster, computing a view for every log entry would occupy a CPU.
+        if view_time > Duration::from_millis(1) {
+            tokio::time::sleep((view_time * 10).min(Duration::from_secs(1))).await;
         }
         tokio::select! {
             () = sink.closed() => return,

@@ -5,7 +5,7 @@ use super::control::{Control, rejected};
 use crate::clock;
 use crate::rpc::Reply;
 use rswarm_control::admission::{find_any, find_cron_job};
-use rswarm_control::explain::{ObjectRef, explain, explain_cron_job};
+use rswarm_control::explain::{ObjectRef, explain, explain_cron_job, explain_node_in_view};
 use rswarm_control::liveness::Heartbeats;
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status};
 
 /// The inputs to the leader's decisions at one point in time.
 pub(super) struct DecisionInputs {
+    /// The state of all namespaces, which share the nodes.
     pub(super) state: Arc<State>,
     pub(super) heartbeats: Heartbeats,
     pub(super) now: Timestamp,
@@ -22,7 +23,7 @@ pub(super) struct DecisionInputs {
 
 impl Control {
     pub(super) async fn decision_inputs(&self) -> Result<DecisionInputs, Status> {
-        let state = self.read_linearizable().await?;
+        let state = self.cluster()?.unrestricted().read_linearizable().await?;
         let leadership = self.manager()?.leadership();
         let leadership = leadership
             .ok_or_else(|| Status::unavailable("this manager is no longer the leader; try again"))?;
@@ -36,9 +37,10 @@ impl pb::insight_server::Insight for Control {
     async fn why(&self, request: Request<pb::WhyRequest>) -> Reply<pb::Explanation> {
         let pb::WhyRequest { of, r#type } = request.into_inner();
         let DecisionInputs { state, heartbeats: heard, now } = self.decision_inputs().await?;
+        let view = rswarm_control::access::view(&state, self.caller());
         let failed = |error| Status::internal(format!("cannot compute the explanation: {error}"));
-        if r#type == "cron" || r#type.is_empty() && state.cron_job(&of).is_some() {
-            let job = find_cron_job(&state, &of).map_err(rejected)?;
+        if r#type == "cron" || r#type.is_empty() && view.cron_job(&of).is_some() {
+            let job = find_cron_job(&view, &of).map_err(rejected)?;
             let response =
                 crate::background::spawn_blocking(move || explain_cron_job(&state, &heard, now, &job)).await;
             return Ok(Response::new(pb::Explanation {
@@ -46,9 +48,13 @@ impl pb::insight_server::Insight for Control {
                 ..response.map_err(failed)?.into()
             }));
         }
-        let about = find_any(&state, &of, &r#type).map_err(rejected)?;
+        let about = find_any(&view, &of, &r#type).map_err(rejected)?;
         // On a large cluster this takes milliseconds, which must not delay other calls.
-        let response = crate::background::spawn_blocking(move || explain(&state, &heard, now, about)).await;
+        let response = crate::background::spawn_blocking(move || match about {
+            ObjectRef::Node(node) => explain_node_in_view(&state, &view, &heard, now, node),
+            ObjectRef::Task(_) | ObjectRef::Service(_) => explain(&state, &heard, now, about),
+        })
+        .await;
         let response = response.map_err(failed)?;
         let response = response.ok_or_else(|| Status::not_found(format!("`{of}` has just been removed")))?;
         let kind = match about {

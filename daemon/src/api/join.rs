@@ -10,7 +10,7 @@ use crate::rpc::forward::{self, CALLER_HEADER};
 use anyhow::Result;
 use rswarm_containers::wall_clock;
 use rswarm_control::admission::{self, RequestResult};
-use rswarm_control::model::{Availability, Cluster, Node, SecretString};
+use rswarm_control::model::{AuditRecord, Availability, Cluster, Identity, IdentityKind, Node, SecretString};
 use rswarm_control::state::RequestId;
 use rswarm_proto::Problem;
 use rswarm_proto::v1 as pb;
@@ -67,7 +67,7 @@ impl pb::join_server::Join for Join {
 /// The client's address, as seen by the manager that received the call first.
 fn client_address(request: &Request<pb::IssueCertificateRequest>) -> Result<Option<IpAddr>, Status> {
     Ok(match access::peer(request)? {
-        Peer::Local | Peer::Container { .. } => None,
+        Peer::Client(_) | Peer::OwnProcess(_) | Peer::Container { .. } => None,
         // Only a manager forwards calls, and only a manager's header with the client's address is trusted.
         Peer::Remote { node: Some(_), addr, .. } => {
             let value =
@@ -100,12 +100,33 @@ async fn admit(
             .try_into()
             .map_err(|error| Status::invalid_argument(format!("description.{error}")))?,
     });
-    let (response, _) = manager.cluster().admit_once(request_id, &join).await?;
+    let admitted = manager.cluster().admit_once(request_id, &join).await.map_err(Status::from);
+    audit_join(&request.hostname, caller, admitted.as_ref().err());
+    let (response, _) = admitted?;
     let RequestResult::Node(id) = response else {
         return Err(Status::internal("the join did not create a node"));
     };
     let state = manager.cluster().state();
     state.node(id).cloned().ok_or_else(|| Status::internal("the node was removed right after it joined"))
+}
+
+/// Records a join, or an attempt with a wrong token.
+fn audit_join(hostname: &str, address: Option<IpAddr>, error: Option<&Status>) {
+    let (kind, name, detail) = match error {
+        None => (IdentityKind::Node, hostname, ""),
+        Some(error) if error.code() == tonic::Code::PermissionDenied => {
+            (IdentityKind::Anonymous, "", "the join token is invalid")
+        }
+        Some(_) => return,
+    };
+    let address = address.map(|address| address.to_string()).unwrap_or_default();
+    let record = rswarm_control::audit::record(
+        &Identity { address, ..Identity::new(kind, name) },
+        "node.join",
+        "",
+        name,
+    );
+    crate::audit_queue::push(AuditRecord { denied: error.is_some(), detail: detail.to_owned(), ..record });
 }
 
 /// The address at which other nodes reach the joining node: its advertise address, or the request's source address
@@ -138,6 +159,7 @@ fn issue(manager: &Manager, node: &Node, csr_pem: &str) -> Result<pb::IssueCerti
         raft_id: node.raft.map_or(0, |member_id| member_id.0),
         managers: list.managers,
         epoch: list.epoch,
+        unlock_key: list.unlock_key,
         addr: node.addr.clone(),
         cross_pem: cross_pem.unwrap_or_default(),
         roots: Some(trusted_roots(cluster)),

@@ -37,6 +37,7 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
         .initial_connection_window_size(windows::CONNECTION_BYTES)
         .layer(access::layer(member.clone()))
         .layer(forward::layer(member.clone()))
+        .add_routes(super::control::Control::for_member(member).routes())
         .add_service(pb::join_server::JoinServer::new(super::join::Join::new(manager.clone())))
         .add_service(SessionService::new(Dispatcher::new(manager.clone()), MESSAGE_MAX))
         .add_service(
@@ -55,18 +56,8 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
             manager.clone(),
         )))
         .add_service(super::registries::server(member.host_services(), manager.clone()))
-        .add_service(
-            pb::control_server::ControlServer::new(super::control::Control::for_member(member))
-                .max_encoding_message_size(MESSAGE_MAX),
-        )
-        .add_service(pb::insight_server::InsightServer::new(super::control::Control::for_member(member)))
-        .add_service(pb::backups_server::BackupsServer::new(super::control::Control::for_member(member)))
-        .add_service(pb::cron_jobs_server::CronJobsServer::new(super::control::Control::for_member(member)))
         .add_service(pb::backup_agent_server::BackupAgentServer::new(member.agent().backup_service()))
-        .add_service(crate::backups::store::server(&member.host_services().config, member.clone()))
-        // Workers request events on behalf of their containers.
-        .add_service(pb::event_log_server::EventLogServer::new(super::control::Control::for_member(member)))
-        .add_service(pb::tasks_server::TasksServer::new(super::control::Control::for_member(member)));
+        .add_service(crate::backups::store::server(&member.host_services().config, member.clone()));
     let stop = member.stop_token().clone();
     let serving = async move {
         let shutdown = async {
@@ -86,5 +77,8 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
     let (this, stop) = (member.clone(), member.stop_token().clone());
     let driver = crate::supervisor::supervise("backups", stop.clone(), move || drive_backups(this.clone()));
     member.tracker().spawn(stop.run_until_cancelled_owned(driver));
+    let (this, stop) = (member.clone(), member.stop_token().clone());
+    let audit = crate::supervisor::supervise("audit", stop.clone(), move || super::audit::run(this.clone()));
+    member.tracker().spawn(stop.run_until_cancelled_owned(audit));
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use super::certificates;
 use crate::{clock, host_certificates};
+use rswarm_control::access::{Action, Caller};
 use rswarm_control::certificates::Issuer;
 use rswarm_control::http;
 use rswarm_control::model::{Service, Settings};
@@ -33,7 +34,25 @@ pub(super) fn apply(settings: &mut Settings, request: &pb::UpdateClusterRequest)
     Ok(())
 }
 
-pub(super) fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutesResponse, Status> {
+/// The routes that a caller may see, with their status in the whole `state`.
+pub(super) fn list_for(
+    state: &State,
+    caller: &Caller,
+    request: &pb::ListRoutesRequest,
+) -> Result<pb::ListRoutesResponse, Status> {
+    if request.preview.is_some() {
+        // The new settings would apply to all namespaces.
+        caller.require_in_scope(Action::ManageSettings).map_err(super::control::rejected)?;
+        return list(state, request);
+    }
+    let mut listed = list(state, request)?;
+    listed.routes.retain(|route| caller.sees(&route.service));
+    listed.warnings.retain(|warning| caller.sees(&warning.service));
+    listed.is_redirected &= !listed.routes.is_empty();
+    Ok(listed)
+}
+
+fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutesResponse, Status> {
     let cluster = state.cluster().ok_or_else(|| Status::unavailable("the cluster is not initialized"))?;
     let mut settings = cluster.settings.clone();
     if let Some(preview) = &request.preview {

@@ -5,11 +5,12 @@ use super::image_digests::ResolvedImages;
 use super::set_images;
 use futures_util::future::try_join_all;
 use prost::Message;
+use rswarm_control::access::Action;
 use rswarm_control::admission::{
     DeclaredSet, OwnedObjects, Request as AdmissionRequest, check_older_client, find_release,
     object_outcomes, objects_by_owner, set_warnings,
 };
-use rswarm_control::model::{ContentKind, CronJob, DeclaredService, Release};
+use rswarm_control::model::{ContentKind, CronJob, DeclaredService, Release, namespace_of, qualify};
 use rswarm_control::rollout::RequestCommit;
 use rswarm_control::state::State;
 use rswarm_control::{cron_job_warnings, service_warnings, uploads, volumes};
@@ -29,7 +30,7 @@ impl Control {
         let request = request.into_inner();
         let (author, resolve) = (request.author.clone(), request.resolve_image());
         let (abandons, supports_schedules) = (request.abandon_data, request.supports_schedules);
-        let mut set = read(request)?;
+        let mut set = self.read_own_set(request)?;
         set.compose.iter_mut().for_each(|project| project.node = origin_node.parse().ok());
         let before = self.read_linearizable().await?;
         if !supports_schedules {
@@ -45,7 +46,9 @@ impl Control {
             author,
             request: Box::new(AdmissionRequest::ApplySet(set.clone()).with_abandon_data(abandons)),
         };
-        let (_, after, commit) = self.commit(request_id, operation).await?;
+        let (_, _, commit) = self.commit(request_id, operation).await?;
+        // Warnings depend on the ports and routes of all namespaces.
+        let after = self.unrestricted_state()?;
         let mut response = apply_set_response(&before, &after, commit, &set);
         response.warnings.extend(set_warnings(&after, &set));
         Ok(pb::ApplySetResponse {
@@ -71,8 +74,9 @@ impl Control {
         };
         let operation =
             AdmissionRequest::RollbackSet { owner, to: Some(former.number) }.with_abandon_data(abandon_data);
-        let (_, after, commit) =
+        let (_, _, commit) =
             self.commit(request_id, AdmissionRequest::By { author, request: Box::new(operation) }).await?;
+        let after = self.unrestricted_state()?;
         let mut response = apply_set_response(&before, &after, commit, &former.set);
         response.warnings.extend(set_warnings(&after, &former.set));
         Ok(pb::ApplySetResponse { repeated, ..response })
@@ -84,12 +88,24 @@ impl Control {
     ) -> Result<pb::ApplySetResponse, Status> {
         let request_id = request_id(&request)?;
         let owner = request.into_inner().owner;
+        self.require_on(Action::WriteStack, &owner)?;
         let before = self.read_linearizable().await?;
         let repeated = is_repeated(&before, request_id);
         let (_, after, commit) =
             self.commit(request_id, AdmissionRequest::RemoveSet { owner: owner.clone() }).await?;
         let set = DeclaredSet { owner, ..DeclaredSet::default() };
         Ok(pb::ApplySetResponse { repeated, ..apply_set_response(&before, &after, commit, &set) })
+    }
+
+    /// Parses a set, and checks its services' names, which select the credentials that resolve their images.
+    pub(super) fn read_own_set(&self, wire: pb::DeclaredSet) -> Result<DeclaredSet, Status> {
+        let mut set = read(wire)?;
+        self.require_on(Action::WriteStack, &set.owner)?;
+        for DeclaredService { spec, .. } in &mut set.services {
+            spec.name = qualify(namespace_of(&set.owner), &spec.name);
+            self.require_on(Action::WriteStack, &spec.name)?;
+        }
+        Ok(set)
     }
 
     /// Resolves the images of all services to digests.

@@ -3,6 +3,7 @@
 use super::control::Control;
 use super::fan_out;
 use pb::remove_set_volumes_response::{Kept, Removed};
+use rswarm_control::access::Action;
 use rswarm_control::model::{Node, NodeStatus};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
@@ -18,6 +19,7 @@ impl Control {
         if owner.is_empty() {
             return Err(Status::invalid_argument("owner: is missing"));
         }
+        self.require_on(Action::WriteVolume, &owner)?;
         let state = self.read_linearizable().await?;
         let nodes: Vec<Arc<Node>> =
             state.nodes().filter(|node| node.status != NodeStatus::Left).cloned().collect();
@@ -27,6 +29,7 @@ impl Control {
         let node_request =
             pb::RemoveVolumesRequest { owner: owner.clone(), needed, external: external.clone() };
         let dialer = self.dialer()?;
+        self.audit_call("stack.remove-volumes", &owner, String::new());
         let responses = fan_out::call_each(&dialer, nodes, move |mut agent| {
             let node_request = node_request.clone();
             async move { agent.remove_volumes(node_request).await }

@@ -5,8 +5,10 @@ use super::control::{Control, rejected};
 use crate::rpc::dial::Purpose;
 use crate::rpc::{Reply, Stream};
 use futures_util::{StreamExt, stream};
+use rswarm_control::access::Action;
 use rswarm_control::admission::{find_running_task, find_started_task};
 use rswarm_control::model::{Observed, Task};
+use rswarm_control::{host_access, image_access};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_client::AgentClient;
 use rswarm_proto::v1::enter_input::What as Input;
@@ -24,11 +26,21 @@ struct TaskConnection {
 }
 
 impl Control {
-    /// Finds the task that `text` names. It must be running; with `allows_exited`, it may also have exited.
-    async fn task_on_node(&self, text: &str, allows_exited: bool) -> Result<TaskConnection, Status> {
+    /// Finds the task that `text` names, and authorizes the action on it. The task must be running; with
+    /// `allows_exited`, it may also have exited.
+    async fn task_on_node(
+        &self,
+        text: &str,
+        action: Action,
+        allows_exited: bool,
+    ) -> Result<TaskConnection, Status> {
         let state = self.read_linearizable().await?;
         let find = if allows_exited { find_started_task } else { find_running_task };
         let task = find(&state, text).map_err(rejected)?;
+        self.require_on(action, &task.service_name)?;
+        if !matches!(action, Action::ReadMetrics | Action::SignalTask) {
+            host_access::check_entry(&*self.unrestricted_state()?, self.caller(), &task).map_err(rejected)?;
+        }
         let node = task.node.and_then(|node| state.node(node));
         let runs = matches!(task.observed, Observed::Starting | Observed::Running);
         let Some(node) = node.filter(|_| runs || allows_exited && task.observed.is_terminal()) else {
@@ -68,7 +80,9 @@ impl pb::tasks_server::Tasks for Control {
         // Files can also be copied out of a task that has exited.
         let allows_exited =
             matches!(&open.stream_kind, Some(StreamKind::Copy(stream_kind)) if !stream_kind.into);
-        let mut found = self.task_on_node(&open.task, allows_exited).await?;
+        let (action, audited, detail) = describe_stream(&open)?;
+        let mut found = self.task_on_node(&open.task, action, allows_exited).await?;
+        self.audit_call(audited, &found.task.name(), detail);
         let open = pb::EnterOpen { task: found.task.id.to_string(), ..open };
         let first = pb::EnterInput { what: Some(Input::Open(open)) };
         let rest = tokio_stream::StreamExt::map_while(input, Result::ok);
@@ -80,7 +94,19 @@ impl pb::tasks_server::Tasks for Control {
     async fn ask(&self, request: Request<pb::TaskActionRequest>) -> Reply<pb::TaskActionResponse> {
         let query = request.into_inner();
         let is_commit = query.what() == What::Commit;
-        let mut found = self.task_on_node(&query.task, is_commit).await?;
+        let (action, audited) = match query.what() {
+            What::Top | What::Stats => (Action::ReadMetrics, None),
+            What::Pause => (Action::SignalTask, Some("task.pause")),
+            What::Unpause => (Action::SignalTask, Some("task.unpause")),
+            What::Kill => (Action::SignalTask, Some("task.kill")),
+            What::Stop => (Action::SignalTask, Some("task.stop")),
+            What::Commit => (Action::WriteImage, Some("task.commit")),
+            What::Unspecified => return Err(unknown("what")),
+        };
+        let mut found = self.task_on_node(&query.task, action, is_commit).await?;
+        if let Some(audited) = audited {
+            self.audit_call(audited, &found.task.name(), String::new());
+        }
         let mut query = pb::TaskActionRequest { task: found.task.id.to_string(), ..query };
         if query.what() == What::Stop && query.grace_ns.is_none() {
             let container = found.task.spec.containers.first();
@@ -89,6 +115,8 @@ impl pb::tasks_server::Tasks for Control {
         if is_commit {
             query.commit.get_or_insert_default();
         }
+        let namespace = image_access::commit_namespace(self.caller(), &found.task.service_name);
+        let query = crate::image_namespace::request(query, namespace);
         let response = match found.agent.ask(query).await {
             Ok(response) => response.into_inner(),
             // The oldest nodes treat an unknown operation as a missing one.
@@ -105,4 +133,24 @@ impl pb::tasks_server::Tasks for Control {
         let (task_name, node_name) = (found.task.name(), found.node_name);
         Ok(Response::new(pb::TaskActionResponse { task_name, node_name, ..response }))
     }
+}
+
+/// The permission that a stream needs, and its action and detail in the audit log. Arguments may contain secrets.
+fn describe_stream(open: &pb::EnterOpen) -> Result<(Action, &'static str, String), Status> {
+    Ok(match open.stream_kind.as_ref().ok_or_else(|| unknown("stream_kind"))? {
+        StreamKind::Exec(exec) => (Action::Exec, "task.exec", exec.args.first().cloned().unwrap_or_default()),
+        StreamKind::Attach(_) => (Action::Exec, "task.attach", String::new()),
+        StreamKind::Forward(forward) => {
+            (Action::PortForward, "task.port-forward", format!("port={}", forward.port))
+        }
+        StreamKind::Copy(copy) => (
+            Action::CopyFiles,
+            "task.copy",
+            format!("{} {}", if copy.into { "to" } else { "from" }, copy.path),
+        ),
+    })
+}
+
+fn unknown(field: &str) -> Status {
+    Status::invalid_argument(format!("{field}: is missing; the sender may be running a newer version"))
 }

@@ -3,6 +3,7 @@
 use super::control::Control;
 use super::fan_out;
 use rswarm_control::model::{Node, NodeStatus};
+use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use tonic::Status;
@@ -12,7 +13,7 @@ impl Control {
     pub(super) async fn collect_usage(&self, request: pb::UsageRequest) -> Result<pb::UsageReport, Status> {
         let state = self.read_linearizable().await?;
         let pb::UsageRequest { nodes: named, ask: node_request } = request;
-        let node_request = node_request.unwrap_or_default();
+        let node_request = pb::UseRequest { namespace_seconds: 0, ..node_request.unwrap_or_default() };
         let wanted = |node: &&Arc<Node>| match named.as_slice() {
             [] => node.status != NodeStatus::Left,
             named => named.contains(&node.id.to_string()),
@@ -30,7 +31,9 @@ impl Control {
             .await;
         let nodes = result.into_iter().map(|(node, result)| {
             let node = node.id.to_string();
-            match result {
+            match result
+                .map(|used| if self.caller().sees_everything() { used } else { visible_usage(&state, used) })
+            {
                 Ok(used) => pb::NodeUsage { node, r#use: Some(used), problem: String::new() },
                 Err(error) => pb::NodeUsage { node, problem: error, r#use: None },
             }
@@ -42,4 +45,17 @@ impl Control {
         });
         Ok(pb::UsageReport { nodes: nodes.chain(down).collect() })
     }
+}
+
+/// A node's totals, and the usage of the tasks and services in a caller's view.
+fn visible_usage(view: &State, mut used: pb::NodeUse) -> pb::NodeUse {
+    let has_task = |id: &str| id.parse().is_ok_and(|id| view.task(id).is_some());
+    used.each.retain(|task, _| has_task(task));
+    if let Some(history) = &mut used.history {
+        history.series.retain(|series| series.task.is_empty() || has_task(&series.task));
+    }
+    if let Some(http) = &mut used.http {
+        http.counts.retain(|count| view.service_by_name(&count.service).is_some());
+    }
+    used
 }

@@ -1,13 +1,16 @@
 //! Access to the replicated state for the rest of a manager: read it, wait for it, and change it by requests.
 
+mod views;
+
 use crate::clock;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use rswarm_control::access::Caller;
 use rswarm_control::admission::{self, Rejection, Request, RequestResult};
-use rswarm_control::level;
 use rswarm_control::state::{Change, Proposal, RequestId, State};
 use rswarm_control::time::Timestamp;
+use rswarm_control::{audit, level};
 use rswarm_proto::store;
 use rswarm_raft::{COMMAND_BYTES_MAX, DiskFull, Entry, Frozen, Log, ProposeError, StateMachine};
 use std::io::{self, Read, Write};
@@ -15,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tonic::Status;
+use views::ViewCache;
 
 /// How many times a request is retried after a concurrent state change.
 const RETRIES_MAX: usize = 16;
@@ -37,12 +41,19 @@ pub struct Cluster {
 pub struct StateView {
     state: Arc<ArcSwap<State>>,
     index: watch::Receiver<u64>,
+    /// The client to which the handle is bound; `None` for the manager itself.
+    caller: Option<Arc<Caller>>,
+    views: Arc<ViewCache>,
 }
 
 impl StateView {
-    /// The state as of the last applied entry.
+    /// The state as of the last applied entry, or the caller's view of it.
     pub fn state(&self) -> Arc<State> {
-        self.state.load_full()
+        let state = self.state.load_full();
+        match &self.caller {
+            Some(caller) => self.views.view(state, caller),
+            None => state,
+        }
     }
 
     /// Watches the index of the last applied entry, which changes after each applied batch.
@@ -152,6 +163,20 @@ impl Cluster {
         Self { log, view, id_allocation_lock: Arc::default(), object_locks }
     }
 
+    /// A handle that reads only what a caller may see, and authorizes and audits its requests.
+    pub fn for_caller(&self, caller: Arc<Caller>) -> Self {
+        let mut bound = self.clone();
+        bound.view.caller = Some(caller);
+        bound
+    }
+
+    /// The manager's own handle, which reads and changes everything.
+    pub fn unrestricted(&self) -> Self {
+        let mut unbound = self.clone();
+        unbound.view.caller = None;
+        unbound
+    }
+
     /// Acquires the FIFO lock for creating objects. Object IDs are sequential, so concurrent requests would pick the
     /// same ID and all but one would conflict.
     pub async fn lock_id_allocation(&self) -> MutexGuard<'_, ()> {
@@ -209,9 +234,13 @@ impl Cluster {
         let work = async {
             let (mut numbers, mut object_guard) = (None, None);
             for _ in 0..RETRIES_MAX {
-                let state = self.state();
+                let state = self.view.state.load_full();
                 let now = clock::cluster_time_after(state.cluster_time());
-                let (changes, response) = admission::admit_once(&state, id, request, now)?;
+                let caller = self.view.caller.as_deref();
+                let (mut changes, response) = match caller {
+                    Some(caller) => admission::admit_as(&state, caller, id, request, now)?,
+                    None => admission::admit_once(&state, id, request, now)?,
+                };
                 if changes.is_empty() {
                     return Ok((response, state.applied_index()));
                 }
@@ -238,6 +267,8 @@ impl Cluster {
                         }
                     }
                 }
+                changes
+                    .extend(caller.and_then(|caller| audit::record_write(&state, caller, request, &changes)));
                 if let Some(index) = self.commit(changes, now).await? {
                     return Ok((response, index));
                 }
@@ -260,7 +291,7 @@ impl Cluster {
     }
 
     async fn propose(&self, changes: Vec<Change>, at: Timestamp) -> Result<Option<u64>, WriteError> {
-        if let Some(level) = self.state().unmet_feature_level(&changes) {
+        if let Some(level) = self.view.state.load().unmet_feature_level(&changes) {
             return Err(WriteError::Level(level));
         }
         let bytes = store::encode_proposal(&Proposal { changes, proposed_at: at });
@@ -295,7 +326,7 @@ impl Fsm {
         let (index, watch) = watch::channel(0);
         (
             Self { state: State::default(), published: published.clone(), index },
-            StateView { state: published, index: watch },
+            StateView { state: published, index: watch, caller: None, views: Arc::default() },
         )
     }
 

@@ -1,95 +1,40 @@
-//! Authorizes calls. All rules are in one table; calls that are not in it are rejected.
+//! The layer in front of every call. It authenticates the client, applies the call's [`Rule`], and gives the handler
+//! a [`Caller`].
 
-use super::container_access;
+mod denials;
+mod freshness;
+mod identify;
+mod revocation;
+#[cfg(test)]
+mod tests;
+
+pub use super::connection::Peer;
+pub use freshness::ConfirmedState;
+pub(super) use identify::{IDENTITY_HEADER, TASK_HEADER, encode_identity};
+
+use super::rules::{Nodes, Rule};
+use crate::authentication::{authenticate_bearer, now, with_origin};
+use denials::Denials;
 use futures_util::future::BoxFuture;
-use rswarm_control::ids::{NodeId, TaskId};
-use rswarm_control::model::ApiSocket;
-use std::io;
-use std::net::SocketAddr;
-use std::pin::Pin;
+use http::HeaderValue;
+use http::request::Parts;
+use revocation::OpenCalls;
+use rswarm_control::access::Caller;
+use rswarm_control::accounts;
+use rswarm_control::ids::NodeId;
+use rswarm_control::model::{ALL_NAMESPACES, Identity, IdentityKind, is_namespace_name};
+use rswarm_control::state::State;
+use rswarm_proto::headers::NAMESPACE;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::Status;
 use tonic::body::Body;
-use tonic::transport::server::Connected;
 use tower::layer::{Layer, layer_fn};
 
-/// The other end of a connection.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names and types are self-explanatory")]
-pub enum Peer {
-    /// A client on the Unix socket. The socket's file permissions control access.
-    Local,
-    /// A client in a container, on the container's own API socket. The kind of socket determines its permissions.
-    Container { task: TaskId, socket: ApiSocket },
-    /// A client on the network. `node` is the identity in its certificate, if it has one; `expired` is whether the
-    /// certificate had expired when the client connected.
-    Remote { addr: SocketAddr, node: Option<NodeId>, expired: bool },
-}
+/// The largest request that a client without credentials may send.
+const LOGIN_BYTES_MAX: usize = 64 << 10;
 
-/// The clients that may make a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum AllowedClients {
-    /// Clients on the unix socket.
-    Local,
-    /// Clients on the unix socket of this node, or of a manager that forwards the call.
-    Operator,
-    /// All clients: the call checks a join token itself.
-    Anyone,
-    /// Nodes that are members now.
-    Member,
-    /// Nodes with a certificate of this cluster, unless this node knows that they were removed.
-    Node,
-    /// Nodes that are managers now.
-    Manager,
-    /// Current members of the Raft group. A demoted manager remains a member until its vote is removed.
-    RaftMember,
-}
-
-/// The allowed clients for each gRPC path. Paths that end in `*` cover a whole service.
-const ACCESS_RULES: [(&str, AllowedClients); 22] = [
-    ("/rswarm.v1.Agent/*", AllowedClients::Manager),
-    ("/rswarm.v1.BackupAgent/*", AllowedClients::Manager),
-    // The handler further restricts this to managers, and to nodes that a manager has granted the repository.
-    ("/rswarm.v1.BackupStore/*", AllowedClients::Node),
-    ("/rswarm.v1.Backups/*", AllowedClients::Operator),
-    ("/rswarm.v1.Blobs/*", AllowedClients::Node),
-    ("/rswarm.v1.Builds/*", AllowedClients::Local),
-    ("/rswarm.v1.Containers/*", AllowedClients::Local),
-    ("/rswarm.v1.Control/*", AllowedClients::Operator),
-    ("/rswarm.v1.CronJobs/*", AllowedClients::Operator),
-    ("/rswarm.v1.Dispatcher/*", AllowedClients::Member),
-    ("/rswarm.v1.EventLog/*", AllowedClients::Operator),
-    ("/rswarm.v1.Insight/*", AllowedClients::Operator),
-    ("/rswarm.v1.Join/*", AllowedClients::Anyone),
-    ("/rswarm.v1.Local/*", AllowedClients::Local),
-    ("/rswarm.v1.Raft/*", AllowedClients::RaftMember),
-    ("/rswarm.v1.Registries/*", AllowedClients::Operator),
-    ("/rswarm.v1.Tasks/*", AllowedClients::Operator),
-    ("/rswarm.v1.UploadTransfer/Compare", AllowedClients::Manager),
-    // The handler further restricts this to managers, and to nodes with a task that mounts the files.
-    ("/rswarm.v1.UploadTransfer/Fetch", AllowedClients::Node),
-    ("/rswarm.v1.UploadTransfer/Pull", AllowedClients::Manager),
-    ("/rswarm.v1.Uploads/*", AllowedClients::Local),
-    // The handler further restricts this to the target node of the volume move.
-    ("/rswarm.v1.VolumeTransfer/*", AllowedClients::Node),
-];
-
-fn rule_for_path(path: &str) -> Option<AllowedClients> {
-    let covers = |pattern: &str| match pattern.strip_suffix('*') {
-        Some(service) => path.starts_with(service),
-        None => path == pattern,
-    };
-    ACCESS_RULES.iter().find(|(pattern, _)| covers(pattern)).map(|(_, allow)| *allow)
-}
-
-/// Whether this is a cluster-level call that only operators are allowed to make.
-pub fn is_for_operators(path: &str) -> bool {
-    rule_for_path(path) == Some(AllowedClients::Operator)
-}
-
-/// This node's view of other nodes' roles. On a manager, the view comes from the replicated state.
+/// What this node knows about the roles of nodes and users. On a manager, that comes from the replicated state.
 pub trait Roles: Send + Sync + 'static {
     /// Whether the node is a member of the cluster now.
     fn is_member(&self, node: NodeId) -> bool;
@@ -99,43 +44,38 @@ pub trait Roles: Send + Sync + 'static {
     fn is_manager(&self, node: NodeId) -> bool;
     /// Whether the node is a member of the Raft group, or is about to become one.
     fn is_raft_member(&self, node: NodeId) -> bool;
-    /// The kind of Docker API socket that a live task on another node has.
-    fn socket(&self, node: NodeId, task: TaskId) -> ApiSocket;
-}
-
-/// Checks whether a client is allowed to make a call. [`container_access::admit`] handles clients in containers and
-/// workers that read the state.
-pub fn check(path: &str, peer: &Peer, roles: &dyn Roles) -> Result<(), Status> {
-    let allow =
-        rule_for_path(path).ok_or_else(|| Status::unimplemented(format!("unknown RPC method: {path}")))?;
-    let (node, expired) = match peer {
-        Peer::Local | Peer::Container { .. } => (None, false),
-        Peer::Remote { node, expired, .. } => (*node, *expired),
-    };
-    // Renewing a certificate needs a leader that issues it, and managers with expired certificates must be
-    // able to elect one.
-    if expired && !matches!(allow, AllowedClients::Anyone | AllowedClients::RaftMember) {
-        return Err(Status::unauthenticated(format!("{path} requires an unexpired certificate")));
-    }
-    let allowed = match allow {
-        AllowedClients::Anyone => true,
-        AllowedClients::Local => *peer == Peer::Local,
-        AllowedClients::Operator => *peer == Peer::Local || node.is_some_and(|node| roles.is_manager(node)),
-        AllowedClients::Member => node.is_some_and(|node| roles.is_member(node)),
-        AllowedClients::Node => node.is_some_and(|node| !roles.is_removed(node)),
-        AllowedClients::Manager => node.is_some_and(|node| roles.is_manager(node)),
-        AllowedClients::RaftMember => node.is_some_and(|node| roles.is_raft_member(node)),
-    };
-    match (allowed, node) {
-        (true, _) => Ok(()),
-        (false, Some(node)) => Err(Status::permission_denied(format!("node {node} may not call {path}"))),
-        (false, None) => Err(Status::unauthenticated(format!("{path} needs a certificate of this cluster"))),
-    }
+    /// The whole state, if this node is a manager.
+    fn cluster_state(&self) -> Option<Arc<State>>;
+    /// The log, if this node is a manager.
+    fn raft_log(&self) -> Option<Arc<rswarm_raft::Log>>;
 }
 
 /// A layer that authorizes all calls, and looks up roles in `roles`.
 pub fn layer<S>(roles: Arc<dyn Roles>) -> impl Layer<S, Service = AccessService<S>> + Clone {
-    layer_fn(move |inner| AccessService { inner, roles: roles.clone() })
+    let open_calls = OpenCalls::new(roles.clone());
+    layer_fn(move |inner| AccessService { inner, roles: roles.clone(), open_calls: open_calls.clone() })
+}
+
+/// The client of a request that has passed [`layer`].
+pub fn caller<T>(request: &tonic::Request<T>) -> Result<Arc<Caller>, Status> {
+    request.extensions().get().cloned().ok_or_else(|| Status::internal("the call has no caller"))
+}
+
+/// The other end of a request's connection.
+pub fn peer<T>(request: &tonic::Request<T>) -> Result<Peer, Status> {
+    peer_in(request.extensions())
+}
+
+/// The node that has sent a request.
+pub fn calling_node<T>(request: &tonic::Request<T>) -> Result<NodeId, Status> {
+    match peer(request)? {
+        Peer::Remote { node: Some(node), .. } => Ok(node),
+        _ => Err(Status::unauthenticated("this call needs a certificate of this cluster")),
+    }
+}
+
+fn peer_in(extensions: &http::Extensions) -> Result<Peer, Status> {
+    extensions.get().cloned().ok_or_else(|| Status::internal("the connection has no peer identity"))
 }
 
 /// A service behind [`layer`].
@@ -143,11 +83,12 @@ pub fn layer<S>(roles: Arc<dyn Roles>) -> impl Layer<S, Service = AccessService<
 pub struct AccessService<S> {
     inner: S,
     roles: Arc<dyn Roles>,
+    open_calls: Arc<OpenCalls>,
 }
 
 impl<S> tower::Service<http::Request<Body>> for AccessService<S>
 where
-    S: tower::Service<http::Request<Body>, Response = http::Response<Body>>,
+    S: tower::Service<http::Request<Body>, Response = http::Response<Body>> + Clone + Send + 'static,
     S::Future: Send + 'static,
     S::Error: Send + 'static,
 {
@@ -159,171 +100,132 @@ where
         self.inner.poll_ready(cx)
     }
 
-    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let peer = request.extensions().get::<Peer>().cloned();
-        let verdict = match peer {
-            Some(peer) => container_access::admit(&mut request, &peer, &*self.roles),
-            None => Err(Status::internal("the connection has no peer identity")),
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let fresh = self.clone();
+        let Self { mut inner, roles, open_calls } = std::mem::replace(self, fresh);
+        Box::pin(async move {
+            let (mut head, body) = request.into_parts();
+            let (rule, denials) = match admit(&mut head, &*roles).await {
+                Ok(admitted) => admitted,
+                Err(status) => return Ok(status.into_http()),
+            };
+            let body = match rule {
+                Rule::Login => Body::new(http_body_util::Limited::new(body, LOGIN_BYTES_MAX)),
+                _ => body,
+            };
+            let revocable =
+                head.extensions.get::<Arc<Caller>>().filter(|it| has_account(&it.identity)).cloned();
+            let request = http::Request::from_parts(head, body);
+            let response = match revocable {
+                Some(caller) => open_calls.serve(caller, request, move |request| inner.call(request)).await?,
+                None => inner.call(request).await?,
+            };
+            Ok(match denials {
+                Some(denials) => denials.observe(response),
+                None => response,
+            })
+        })
+    }
+}
+
+/// Authorizes a call, and adds its caller to the extensions.
+async fn admit(head: &mut Parts, roles: &dyn Roles) -> Result<(Rule, Option<Denials>), Status> {
+    let (uri, peer) = (head.uri.clone(), peer_in(&head.extensions)?);
+    let path = uri.path();
+    let rule = Rule::of(path).ok_or_else(|| Status::unimplemented(format!("unknown RPC method: {path}")))?;
+    let claims = identify::Claims::take(&mut head.headers, &peer, roles);
+    if let Rule::Nodes(allowed) = rule {
+        identify::check_node(path, allowed, &peer, roles)?;
+        if allowed == Nodes::Managers {
+            head.extensions.insert(Arc::new(Caller::root()));
+        }
+        return Ok((rule, None));
+    }
+    let identity = claims.identify(path, rule, &peer, roles)?;
+    let mut caller = authenticate(head, identity, claims.token.as_ref(), roles).await?;
+    if caller.identity.kind == IdentityKind::Anonymous && rule != Rule::Login {
+        return Err(Status::unauthenticated(
+            "this request needs credentials\nhelp: run `rswarm auth login`, or set RSWARM_API_TOKEN",
+        ));
+    }
+    caller.scope = select_scope(head, &caller.identity, rule)?;
+    let caller = Arc::new(caller);
+    head.extensions.insert(caller.clone());
+    let Some(action) = rule.action() else { return Ok((rule, None)) };
+    // The first manager that a call reaches records its denial.
+    let is_audited = !caller.is_cluster_admin() && !claims.is_forwarded() && roles.cluster_state().is_some();
+    let denials = is_audited.then(|| Denials::new(caller.clone(), action, path));
+    if let Err(rejection) = caller.require_in_scope(action) {
+        denials.iter().for_each(|denials| denials.record(&rejection.to_string()));
+        return Err(denials::with_help(&rejection, &caller, action, path));
+    }
+    if let Some(scope) = &caller.scope {
+        check_exists(scope, roles).await?;
+    }
+    Ok((rule, denials))
+}
+
+/// Whether an identity's permissions are in the cluster's state, where they can change at any time.
+fn has_account(identity: &Identity) -> bool {
+    matches!(identity.kind, IdentityKind::User | IdentityKind::Token)
+}
+
+/// Looks up a client's current grants. An API token replaces the identity of the connection.
+async fn authenticate(
+    head: &mut Parts,
+    mut identity: Identity,
+    token: Option<&HeaderValue>,
+    roles: &dyn Roles,
+) -> Result<Caller, Status> {
+    if token.is_none() && !has_account(&identity) {
+        let grants = identity.grants.clone();
+        return Ok(Caller::new(identity, grants));
+    }
+    if let Some(confirmed) = freshness::confirm(roles).await? {
+        head.extensions.insert(confirmed);
+    }
+    let state = roles.cluster_state().ok_or_else(freshness::not_a_manager)?;
+    if let Some(token) = token {
+        let connection = match identity.kind {
+            IdentityKind::Anonymous => identity,
+            _ => with_origin(Identity::new(IdentityKind::Anonymous, ""), &identity),
         };
-        match verdict {
-            Ok(()) => Box::pin(self.inner.call(request)),
-            Err(status) => Box::pin(async move { Ok(status.into_http()) }),
-        }
+        identity = authenticate_bearer(&state, &connection, token.to_str().unwrap_or_default())?;
+    }
+    accounts::resolve(&state, &identity, now()).map_err(|reason| {
+        denials::record_revoked(&identity, &reason);
+        Status::unauthenticated(reason)
+    })
+}
+
+/// The namespace that a call selects. A home namespace is added to the headers, as if the client had selected it.
+fn select_scope(head: &mut Parts, identity: &Identity, rule: Rule) -> Result<Option<String>, Status> {
+    if !identity.home_namespace.is_empty()
+        && let Ok(home) = HeaderValue::from_str(&identity.home_namespace)
+    {
+        head.headers.entry(NAMESPACE).or_insert(home);
+    }
+    match head.headers.get(NAMESPACE).map(|value| value.to_str().unwrap_or_default()) {
+        None | Some(ALL_NAMESPACES) => Ok(None),
+        Some(name) if !is_namespace_name(name) => Err(Status::invalid_argument(
+            "the selected namespace is invalid: its name must be a lowercase DNS label that begins with a letter",
+        )),
+        // The removal of a node, for example, must warn about the volumes of all namespaces.
+        Some(_) if rule.action().is_some_and(|action| action.is_cluster_wide()) => Ok(None),
+        Some(name) => Ok(Some(name.to_owned())),
     }
 }
 
-/// The client of a request that has passed [`layer`].
-pub fn peer<T>(request: &tonic::Request<T>) -> Result<Peer, Status> {
-    request
-        .extensions()
-        .get::<Peer>()
-        .cloned()
-        .ok_or_else(|| Status::internal("the connection has no peer identity"))
-}
-
-/// The node that has sent a request.
-pub fn calling_node<T>(request: &tonic::Request<T>) -> Result<NodeId, Status> {
-    match peer(request)? {
-        Peer::Remote { node: Some(node), .. } => Ok(node),
-        _ => Err(Status::unauthenticated("this call needs a certificate of this cluster")),
+async fn check_exists(namespace: &str, roles: &dyn Roles) -> Result<(), Status> {
+    let is_missing = || roles.cluster_state().is_some_and(|state| !state.has_namespace(namespace));
+    if !is_missing() {
+        return Ok(());
     }
-}
-
-/// A connection with the identity of its other end.
-pub struct IdentifiedConnection<IO> {
-    io: IO,
-    peer: Peer,
-}
-
-impl<IO> IdentifiedConnection<IO> {
-    /// Combines a connection with the identity of its other end.
-    pub fn new(io: IO, peer: Peer) -> Self {
-        Self { io, peer }
+    // It may just have been created through another manager.
+    freshness::confirm(roles).await?;
+    if is_missing() {
+        let help = "`rswarm --namespace '*' namespace ls` lists the namespaces";
+        return Err(Status::not_found(format!("namespace {namespace} does not exist\nhelp: {help}")));
     }
-}
-
-impl<IO> Connected for IdentifiedConnection<IO> {
-    type ConnectInfo = Peer;
-
-    fn connect_info(&self) -> Peer {
-        self.peer.clone()
-    }
-}
-
-impl<IO: AsyncRead + Unpin> AsyncRead for IdentifiedConnection<IO> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_read(cx, buf)
-    }
-}
-
-impl<IO: AsyncWrite + Unpin> AsyncWrite for IdentifiedConnection<IO> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    struct Cluster;
-
-    impl Roles for Cluster {
-        fn is_member(&self, node: NodeId) -> bool {
-            node.0 < 10
-        }
-
-        fn is_removed(&self, node: NodeId) -> bool {
-            node.0 >= 10
-        }
-
-        fn is_manager(&self, node: NodeId) -> bool {
-            node.0 < 3
-        }
-
-        fn is_raft_member(&self, node: NodeId) -> bool {
-            node.0 < 4
-        }
-
-        fn socket(&self, _: NodeId, _: TaskId) -> ApiSocket {
-            ApiSocket::Node
-        }
-    }
-
-    fn allowed(path: &str, peer: &Peer) -> bool {
-        check(path, peer, &Cluster).is_ok()
-    }
-
-    #[test]
-    fn each_kind_of_client_can_make_its_own_calls_only() {
-        let remote = |node: Option<u64>| Peer::Remote {
-            addr: ([127, 0, 0, 1], 1).into(),
-            node: node.map(NodeId),
-            expired: false,
-        };
-        //                   local  manager worker removed nobody
-        let table = [
-            ("Agent/TaskLogs", [false, true, false, false, false]),
-            ("Builds/Build", [true, false, false, false, false]),
-            ("Containers/Enter", [true, false, false, false, false]),
-            ("Control/ListNodes", [true, true, false, false, false]),
-            ("EventLog/Events", [true, true, false, false, false]),
-            ("Dispatcher/Session", [false, true, true, false, false]),
-            ("Join/IssueCertificate", [true, true, true, true, true]),
-            ("Local/Init", [true, false, false, false, false]),
-            ("Raft/Append", [false, true, false, false, false]),
-            ("Raft/Call", [false, true, false, false, false]),
-            ("Raft2/Append", [false; 5]),
-            ("Blobs/Fetch", [false, true, true, false, false]),
-            ("Registries/LookUp", [true, true, false, false, false]),
-            ("Blobs/Turn", [false, true, true, false, false]),
-            ("Agent/Enter", [false, true, false, false, false]),
-            ("Tasks/Enter", [true, true, false, false, false]),
-            ("Tasks/Ask", [true, true, false, false, false]),
-        ];
-        let callers = [Peer::Local, remote(Some(1)), remote(Some(5)), remote(Some(50)), remote(None)];
-        for (call, expected) in table {
-            for (caller, expected) in callers.iter().zip(expected) {
-                assert_eq!(allowed(&format!("/rswarm.v1.{call}"), caller), expected, "{call} by {caller:?}");
-            }
-        }
-    }
-
-    #[test]
-    fn an_expired_certificate_allows_its_renewal_and_the_log_between_managers() {
-        let expired =
-            |node| Peer::Remote { addr: ([127, 0, 0, 1], 1).into(), node: Some(NodeId(node)), expired: true };
-        let (manager, worker, removed) = (expired(1), expired(5), expired(50));
-        let open = |peer: &Peer| -> Vec<&str> {
-            let services = ACCESS_RULES.iter().map(|(pattern, _)| pattern.trim_end_matches('*'));
-            services.filter(|service| allowed(&format!("{service}Any"), peer)).collect()
-        };
-        assert_eq!(open(&manager), ["/rswarm.v1.Join/", "/rswarm.v1.Raft/"]);
-        assert_eq!(open(&worker), ["/rswarm.v1.Join/"]);
-        assert_eq!(open(&removed), ["/rswarm.v1.Join/"], "the call itself refuses nodes that are no members");
-    }
+    Ok(())
 }

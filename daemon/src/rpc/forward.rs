@@ -5,12 +5,14 @@
 mod from_worker;
 mod options;
 
-use super::access::{Peer, is_for_operators};
-use super::container_access::is_marked_as_worker;
+use super::access::{IDENTITY_HEADER, Peer, encode_identity};
+use super::rules::Rule;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Frame, SizeHint};
+use rswarm_control::access::Caller;
+use rswarm_control::model::IdentityKind;
 use rswarm_proto::errors::Reason;
 use rswarm_proto::headers::{MASKED, REQUEST_ID, STALE, is_open_to_workers, is_read, request_id};
 use rswarm_proto::request_level::is_plan;
@@ -30,22 +32,33 @@ pub const HOP_HEADER: &str = "rswarm-hop";
 pub const CALLER_HEADER: &str = "rswarm-caller";
 
 /// Services and methods whose requests are a single message, which is buffered until there is a response.
-const BUFFERED_SERVICES: [&str; 4] = [
+const BUFFERED_SERVICES: &[&str] = &[
+    "/rswarm.v1.Accounts/",
+    "/rswarm.v1.Autolock/",
     "/rswarm.v1.Backups/ChangeBackupPolicy",
     "/rswarm.v1.Control/",
     "/rswarm.v1.CronJobs/",
     "/rswarm.v1.Join/",
+    "/rswarm.v1.Login/",
+    "/rswarm.v1.Namespaces/",
+    "/rswarm.v1.NetworkShares/",
 ];
 /// The largest message that is buffered, in bytes: more than any server accepts.
 const BUFFERED_BYTES_MAX: usize = 5 << 20;
 
 /// Services that only the leader can handle.
-const LEADER_SERVICES: [&str; 6] = [
+const LEADER_SERVICES: &[&str] = &[
+    "/rswarm.v1.Accounts/",
+    "/rswarm.v1.Audit/",
+    "/rswarm.v1.Autolock/",
     "/rswarm.v1.Backups/",
     "/rswarm.v1.Control/",
     "/rswarm.v1.CronJobs/",
     "/rswarm.v1.Insight/",
     "/rswarm.v1.Join/",
+    "/rswarm.v1.Login/",
+    "/rswarm.v1.Namespaces/",
+    "/rswarm.v1.NetworkShares/",
     "/rswarm.v1.Tasks/",
 ];
 
@@ -120,14 +133,18 @@ where
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         if let Some(Peer::Container { task, .. }) = request.extensions().get::<Peer>()
-            && is_for_operators(request.uri().path())
+            && Rule::of(request.uri().path()).is_some_and(Rule::is_forwardable)
             && !self.finder.can_serve_reads()
         {
             let (finder, task) = (self.finder.clone(), *task);
             return Box::pin(async move { Ok(from_worker::forward_for_task(&*finder, task, request).await) });
         }
-        let may_be_masked =
-            is_open_to_workers(request.uri().path()) && request.headers().contains_key(MASKED);
+        let caller = request.extensions().get::<Arc<Caller>>();
+        let is_from_worker = caller.is_some_and(|caller| caller.identity.kind == IdentityKind::Node);
+        // Managers serve such a call with the worker's permissions, which a restricted client must not gain.
+        let may_be_masked = request.headers().contains_key(MASKED)
+            && is_open_to_workers(request.uri().path())
+            && caller.is_some_and(|caller| caller.is_cluster_admin());
         if !LEADER_SERVICES.iter().any(|service| request.uri().path().starts_with(service)) {
             if may_be_masked && !self.finder.can_serve_reads() {
                 let finder = self.finder.clone();
@@ -137,8 +154,8 @@ where
             }
             return Box::pin(self.inner.call(request));
         }
-        // If forwarded, the leader would treat the call as this manager's own.
-        if is_marked_as_worker(request.extensions()) {
+        // The handlers need the worker's own connection, to tell which tasks run there.
+        if is_from_worker {
             return Box::pin(self.inner.call(request));
         }
         let read = is_read(request.uri().path());
@@ -229,7 +246,7 @@ fn is_unavailable(response: &http::Response<Body>) -> bool {
     status.is_some_and(|code| code.as_bytes() == (tonic::Code::Unavailable as i32).to_string().as_bytes())
 }
 
-/// Marks a call as forwarded, with the client's address.
+/// Marks a call as forwarded, with the client's identity and address.
 fn mark_forwarded(head: &mut http::request::Parts) {
     let caller = match head.extensions.get::<Peer>() {
         Some(Peer::Remote { addr, .. }) => addr.ip().to_string().parse().ok(),
@@ -237,6 +254,9 @@ fn mark_forwarded(head: &mut http::request::Parts) {
     };
     let headers = &mut head.headers;
     headers.insert(HOP_HEADER, http::HeaderValue::from_static("1"));
+    if let Some(client) = head.extensions.get::<Arc<Caller>>() {
+        headers.insert(IDENTITY_HEADER, encode_identity(&client.identity));
+    }
     if let Some(caller) = caller {
         headers.insert(CALLER_HEADER, caller);
     }

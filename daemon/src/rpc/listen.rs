@@ -1,17 +1,15 @@
-//! Accepts connections: with TLS on the control port, without it on the unix socket.
+//! Accepts TLS connections on the control port.
 
-use super::access::{IdentifiedConnection, Peer};
+use super::connection::{IdentifiedConnection, Incoming, Peer};
 use crate::identity::ca;
 use crate::sockets;
 use anyhow::{Context, Result};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -22,9 +20,6 @@ use tokio_util::sync::CancellationToken;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of concurrent handshakes.
 const HANDSHAKES_MAX: usize = 256;
-
-/// Connections that have completed their handshake.
-pub type Incoming<IO> = ReceiverStream<std::io::Result<IdentifiedConnection<IO>>>;
 
 /// Binds the control port. Also tests the overlay's UDP port with the same number, to detect a conflict early.
 pub async fn bind(addr: SocketAddr) -> Result<TcpListener> {
@@ -94,45 +89,4 @@ fn peer_certificate(stream: &TlsStream<TcpStream>) -> Option<&CertificateDer<'st
 fn peer_node_id(stream: &TlsStream<TcpStream>, cluster: &str) -> Option<rswarm_control::ids::NodeId> {
     let (its_cluster, node) = ca::parse_subject(peer_certificate(stream)?)?;
     if its_cluster == cluster { node.parse().ok() } else { None }
-}
-
-/// Listens on the Unix socket (mode 0660). A stale socket file is replaced; it is an error if another daemon is
-/// listening on it.
-pub async fn accept_unix(path: &Path, stop: CancellationToken) -> Result<Incoming<UnixStream>> {
-    if let Some(dir) = path.parent() {
-        std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-    }
-    if UnixStream::connect(path).await.is_ok() {
-        anyhow::bail!(
-            "another daemon is listening on {}: stop it, or start this one with a different --socket",
-            path.display()
-        );
-    }
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(error).with_context(|| format!("cannot replace {}", path.display()));
-        }
-        _ => {}
-    }
-    let listener =
-        UnixListener::bind(path).with_context(|| format!("cannot listen on {}", path.display()))?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660))
-        .with_context(|| format!("cannot set the mode of {}", path.display()))?;
-    let (sender, incoming) = mpsc::channel(16);
-    crate::background::spawn(async move {
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                accepted = listener.accept() => match accepted {
-                    Ok((stream, _)) => {
-                        if sender.send(Ok(IdentifiedConnection::new(stream, Peer::Local))).await.is_err() {
-                            return;
-                        }
-                    }
-                    Err(error) => tracing::warn!(%error, "cannot accept on the unix socket"),
-                },
-            }
-        }
-    });
-    Ok(ReceiverStream::new(incoming))
 }

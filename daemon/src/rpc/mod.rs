@@ -3,11 +3,15 @@
 
 pub mod access;
 pub mod addresses;
-pub mod container_access;
+mod connection;
 pub mod dial;
 pub mod forward;
 pub mod listen;
+mod rules;
 pub mod stale;
+pub mod unix_socket;
+
+pub use connection::Connector;
 
 use futures_util::stream::BoxStream;
 use tokio::sync::mpsc;

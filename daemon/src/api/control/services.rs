@@ -1,12 +1,11 @@
 //! Handles requests about services and their tasks.
 
-use super::super::hidden;
 use super::super::image_digests::ResolvedImages;
 use super::{
     Control, is_repeated, parse_spec, rejected, request_id, update_service_response, version, with_author,
 };
 use crate::rpc::Reply;
-use crate::rpc::container_access::is_viewer;
+use rswarm_control::access::Action;
 use rswarm_control::admission::{
     Rejection, Request as AdmissionRequest, RequestResult, TaskSelection, find_service,
 };
@@ -27,6 +26,7 @@ impl Control {
         let (request_id, origin_node) = (request_id(&request)?, self.origin_node(&request));
         let request = request.into_inner();
         let mut spec = parse_spec(request.spec)?;
+        self.require_on(Action::WriteService, &spec.name)?;
         let repeated = request_id.is_some() && is_repeated(&*self.read_linearizable().await?, request_id);
         let ResolvedImages { images, mut warnings } = match repeated {
             true => ResolvedImages::default(),
@@ -42,7 +42,7 @@ impl Control {
             return Err(Status::internal("no service was created"));
         };
         let version = state.service(id).map_or(0, |service| commit.version(service));
-        let warnings = [warnings, service_warnings(&state, id)].concat();
+        let warnings = [warnings, service_warnings(&*self.unrestricted_state()?, id)].concat();
         Ok(Response::new(pb::CreateServiceResponse { id: id.to_string(), warnings, version, images }))
     }
 
@@ -56,6 +56,7 @@ impl Control {
         let repeated = is_repeated(&state, request_id);
         let before = find_service(&state, &request.service).map_err(rejected)?;
         let mut spec = parse_spec(request.spec)?;
+        self.prepare_update(&before, &mut spec)?;
         let ResolvedImages { images, mut warnings } = match repeated {
             true => ResolvedImages::default(),
             false => self.pin_digests(&origin_node, &mut spec, Some(&before.spec)).await?,
@@ -73,7 +74,7 @@ impl Control {
                 with_author(request.author, operation.with_abandon_data(request.abandon_data)),
             )
             .await?;
-        let warnings = [warnings, service_warnings(&state, before.id)].concat();
+        let warnings = [warnings, service_warnings(&*self.unrestricted_state()?, before.id)].concat();
         let updated = update_service_response((&state, commit), &before, repeated, warnings);
         Ok(Response::new(pb::UpdateServiceResponse { images, ..updated }))
     }
@@ -94,7 +95,7 @@ impl Control {
             (&state, commit),
             &before,
             repeated,
-            service_warnings(&state, before.id),
+            service_warnings(&*self.unrestricted_state()?, before.id),
         )))
     }
 
@@ -163,7 +164,7 @@ impl Control {
         &self,
         request: Request<pb::ListServicesRequest>,
     ) -> Reply<pb::ListServicesResponse> {
-        let (view_state, is_viewer) = (self.read_state(&request).await?, is_viewer(&request));
+        let view_state = self.read_state(&request).await?;
         let state = &view_state.state;
         let pb::ListServicesRequest { services: named, previous_max, without_tasks } = request.into_inner();
         let previous_max = previous_max.map_or(usize::MAX, |max| max as usize);
@@ -172,7 +173,7 @@ impl Control {
         } else {
             named.iter().map(|name| find_service(state, name)).collect::<Result<_, _>>().map_err(rejected)?
         };
-        let mut response = pb::ListServicesResponse {
+        let response = pb::ListServicesResponse {
             statuses: services
                 .iter()
                 .map(|service| convergence::task_counts(state, service).into())
@@ -182,9 +183,6 @@ impl Control {
                 .map(|service| brief_service(service, previous_max, without_tasks))
                 .collect(),
         };
-        if is_viewer {
-            hidden::services(&mut response.services);
-        }
         view_state.respond(response)
     }
 
@@ -192,7 +190,7 @@ impl Control {
         &self,
         request: Request<pb::ListTasksRequest>,
     ) -> Reply<pb::ListTasksResponse> {
-        let (view_state, is_viewer) = (self.read_state(&request).await?, is_viewer(&request));
+        let view_state = self.read_state(&request).await?;
         let state = &view_state.state;
         let pb::ListTasksRequest { services, nodes, tasks, brief } = request.into_inner();
         let requested = TaskSelection::find(state, &services, &nodes, &tasks).map_err(rejected)?;
@@ -205,7 +203,7 @@ impl Control {
             let service = state.service(*id)?;
             Some(format!("{} {}", service.spec.name, convergence::blocked_reason(state, service)?))
         });
-        let mut response = pb::ListTasksResponse {
+        let response = pb::ListTasksResponse {
             held: held.collect(),
             service_names: services_of.iter().map(|(id, name)| (id.to_string(), (*name).clone())).collect(),
             node_names: nodes_of
@@ -219,9 +217,6 @@ impl Control {
                 false => tasks.into_iter().map(Into::into).collect(),
             },
         };
-        if is_viewer {
-            hidden::tasks(&mut response.tasks);
-        }
         view_state.respond(response)
     }
 }

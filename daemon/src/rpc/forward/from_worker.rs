@@ -2,7 +2,7 @@
 //! that accept masked values.
 
 use super::{FindLeader, RetryableRequest, send_request};
-use crate::rpc::container_access::TASK_HEADER;
+use crate::rpc::access::TASK_HEADER;
 use crate::rpc::dial::root_cause;
 use http::HeaderValue;
 use rswarm_control::ids::TaskId;

@@ -2,19 +2,51 @@
 //! leader cannot decode the options and would silently ignore them.
 
 use super::{FindLeader, RetryableRequest};
+use rswarm_control::access::Caller;
 use rswarm_control::level;
+use rswarm_control::model::{DEFAULT_NAMESPACE, IdentityKind};
 use rswarm_proto::request_level;
+use std::sync::Arc;
 use tonic::Status;
+
+/// The services that a leader of feature level 6 has.
+const OLDER_SERVICES: [&str; 4] =
+    ["/rswarm.v1.Control/", "/rswarm.v1.Insight/", "/rswarm.v1.Join/", "/rswarm.v1.Tasks/"];
 
 /// Checks a call that is about to be sent to the leader.
 pub(super) async fn check(finder: &dyn FindLeader, call: &RetryableRequest) -> Result<(), Status> {
     let path = call.head.uri.path();
-    if ["/rswarm.v1.Backups/", "/rswarm.v1.CronJobs/"].iter().any(|service| path.starts_with(service)) {
-        return finder.check_feature_level(level::VOLUME_OBJECTS).await;
+    let is_restricted = call.head.extensions.get::<Arc<Caller>>().is_some_and(|it| needs_identity(it, path));
+    if is_restricted || !OLDER_SERVICES.iter().any(|service| path.starts_with(service)) {
+        finder.check_feature_level(level::NAMESPACES).await?;
     }
     let body = call.buffered.as_deref().unwrap_or_default();
     match request_level::required_level(path, body) {
         level::OLDEST => Ok(()),
         needed => finder.check_feature_level(needed).await,
+    }
+}
+
+/// Whether an older leader, which takes every forwarded call for a cluster admin's, would allow too much.
+fn needs_identity(caller: &Caller, path: &str) -> bool {
+    // In such a cluster, every service socket may read all logs.
+    let reads_logs = caller.identity.kind == IdentityKind::Service && path == "/rswarm.v1.Control/Logs";
+    !(caller.is_cluster_admin() || reads_logs)
+        || caller.scope.as_ref().is_some_and(|it| it != DEFAULT_NAMESPACE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rswarm_control::model::AccessRole;
+
+    #[test]
+    fn an_older_leader_gets_no_restricted_or_namespaced_call() {
+        let (logs, ask) = ("/rswarm.v1.Control/Logs", "/rswarm.v1.Tasks/Ask");
+        let (mut root, mut viewer) = (Caller::root(), Caller::user("ann", AccessRole::Viewer, "*"));
+        assert!(!needs_identity(&root, ask) && needs_identity(&viewer, logs));
+        root.scope = Some("shop".into());
+        viewer.identity.kind = IdentityKind::Service;
+        assert!(needs_identity(&root, ask) && needs_identity(&viewer, ask) && !needs_identity(&viewer, logs));
     }
 }

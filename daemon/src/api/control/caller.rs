@@ -1,0 +1,64 @@
+//! What handlers need to know about their caller.
+
+use super::{Control, rejected};
+use rswarm_control::access::{Action, Caller};
+use rswarm_control::audit;
+use rswarm_control::model::{AuditRecord, IdentityKind, Service, ServiceSpec, namespace_of, qualify};
+use rswarm_control::state::State;
+use std::sync::Arc;
+use tonic::Status;
+
+impl Control {
+    /// The same service, with a caller's view and permissions.
+    pub fn for_caller(&self, caller: Arc<Caller>) -> Self {
+        Self { caller, ..self.clone() }
+    }
+
+    /// The client of the current call.
+    pub fn caller(&self) -> &Arc<Caller> {
+        &self.caller
+    }
+
+    /// Whether the call comes from a worker's host. Nobody has granted it a role, so it gets less than other viewers.
+    pub(super) fn is_called_by_worker(&self) -> bool {
+        self.caller.identity.kind == IdentityKind::Node
+    }
+
+    /// The state of all namespaces. The handler must return nothing from it that the caller may not see.
+    pub(in crate::api) fn unrestricted_state(&self) -> Result<Arc<State>, Status> {
+        Ok(self.manager()?.cluster().state())
+    }
+
+    /// Checks that the caller may take an action on the object with this stored name, and that its view covers it.
+    pub(in crate::api) fn require_on(&self, action: Action, name: &str) -> Result<(), Status> {
+        let namespace = namespace_of(name);
+        self.caller.require(action, namespace).map_err(rejected)?;
+        match &self.caller.scope {
+            Some(scope) if scope != namespace => Err(Status::invalid_argument(format!(
+                "`{}` is outside the selected namespace, {scope}: use --namespace {namespace}",
+                name.escape_debug()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Completes the spec in an update, and checks its name, which selects the credentials that resolve its images.
+    pub(in crate::api) fn prepare_update(
+        &self,
+        service: &Service,
+        spec: &mut ServiceSpec,
+    ) -> Result<(), Status> {
+        self.require_on(Action::RestartService, &service.spec.name)?;
+        // Older clients drop this field.
+        spec.scheduling = spec.scheduling.or(service.spec.scheduling);
+        spec.name = qualify(namespace_of(&service.spec.name), &spec.name);
+        self.require_on(Action::RestartService, &spec.name)
+    }
+
+    /// Records a call that does not change the state. `object` is a stored name, or empty for the cluster.
+    pub(in crate::api) fn audit_call(&self, action: &str, object: &str, detail: String) {
+        let namespace = if object.is_empty() { "" } else { namespace_of(object) };
+        let record = audit::record(&self.caller.identity, action, namespace, object);
+        crate::audit_queue::push(AuditRecord { detail, ..record });
+    }
+}

@@ -1,0 +1,205 @@
+//! Ends the open calls of users and tokens that have lost access.
+//!
+//! A client that stops reading also stops its response from being polled. So one task checks all open calls, and drops
+//! their bodies itself, which ends whatever feeds them.
+
+use super::{Roles, freshness};
+use crate::authentication::now;
+use bytes::Bytes;
+use futures_util::task::AtomicWaker;
+use http::{Request, Response};
+use hyper::body::{Body as _, Frame};
+use rswarm_control::access::{Action, Caller};
+use rswarm_control::accounts;
+use rswarm_control::model::Grant;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tonic::Status;
+use tonic::body::Body;
+
+/// The time between two checks. A call ends one interval after it has failed a check, so that a client which revokes
+/// its own access still gets the response.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The open calls of users and tokens on one server.
+pub(super) struct OpenCalls {
+    roles: Arc<dyn Roles>,
+    /// The task that checks them runs while this is not empty.
+    calls: Mutex<Vec<Weak<Call>>>,
+}
+
+struct Call {
+    caller: Arc<Caller>,
+    revoked: OnceLock<Status>,
+    /// The bodies and their readers, by [`Direction`].
+    bodies: [Mutex<Option<Body>>; 2],
+    readers: [AtomicWaker; 2],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Request,
+    Response,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl OpenCalls {
+    pub(super) fn new(roles: Arc<dyn Roles>) -> Arc<Self> {
+        Arc::new(Self { roles, calls: Mutex::default() })
+    }
+
+    /// Serves a call for as long as its caller keeps its grants.
+    pub(super) async fn serve<E, F: Future<Output = Result<Response<Body>, E>>>(
+        self: Arc<Self>,
+        caller: Arc<Caller>,
+        request: Request<Body>,
+        handle: impl FnOnce(Request<Body>) -> F,
+    ) -> Result<Response<Body>, E> {
+        let call = Call {
+            caller,
+            revoked: OnceLock::new(),
+            bodies: Default::default(),
+            readers: Default::default(),
+        };
+        let call = Arc::new(call);
+        self.register(&call);
+        let mut response = pin!(handle(request.map(|body| call.guard(Direction::Request, body))));
+        let response = std::future::poll_fn(|cx| match call.poll_revoked(Direction::Response, cx) {
+            Some(status) => Poll::Ready(Ok(status.into_http())),
+            None => response.as_mut().poll(cx),
+        });
+        Ok(response.await?.map(|body| call.guard(Direction::Response, body)))
+    }
+
+    fn register(self: &Arc<Self>, call: &Arc<Call>) {
+        let mut calls = lock(&self.calls);
+        if calls.is_empty() {
+            let this = self.clone();
+            crate::background::spawn(async move {
+                tokio::select! {
+                    () = this.check_callers() => {}
+                    () = this.check_quorum() => {}
+                }
+            });
+        }
+        calls.push(Arc::downgrade(call));
+    }
+
+    /// Returns when no call is open.
+    async fn check_callers(&self) {
+        let mut failed: Vec<(Arc<Call>, Status)> = Vec::new();
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            failed.into_iter().for_each(|(call, status)| call.revoke(status));
+            let Some(open) = self.prune() else { return };
+            failed =
+                open.into_iter().filter_map(|it| self.check(&it.caller).err().map(|why| (it, why))).collect();
+        }
+    }
+
+    /// Forgets the calls that have ended, and returns the others, if there are any.
+    fn prune(&self) -> Option<Vec<Arc<Call>>> {
+        let mut calls = lock(&self.calls);
+        calls.retain(|call| call.strong_count() > 0);
+        (!calls.is_empty()).then(|| calls.iter().filter_map(Weak::upgrade).collect())
+    }
+
+    /// Ends all calls whenever this manager could miss a revocation.
+    async fn check_quorum(&self) {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            if let Err(status) = freshness::confirm(&*self.roles).await {
+                let open = lock(&self.calls).clone();
+                open.iter().filter_map(Weak::upgrade).for_each(|call| call.revoke(status.clone()));
+            }
+        }
+    }
+
+    fn check(&self, caller: &Caller) -> Result<(), Status> {
+        let state = self.roles.cluster_state().ok_or_else(freshness::not_a_manager)?;
+        let current = accounts::resolve(&state, &caller.identity, now()).map_err(Status::unauthenticated)?;
+        let is_kept = |grant: &Grant| {
+            current.role_in(&grant.namespace) >= Some(grant.role)
+                && (grant.excludes_logs || current.can(Action::ReadLogs, &grant.namespace))
+        };
+        if caller.grants().iter().all(is_kept) {
+            return Ok(());
+        }
+        Err(Status::permission_denied(format!(
+            "a role of {} was revoked during the request",
+            caller.identity
+        )))
+    }
+}
+
+impl Call {
+    fn guard(self: &Arc<Self>, direction: Direction, body: Body) -> Body {
+        if body.is_end_stream() {
+            return body;
+        }
+        *lock(&self.bodies[direction as usize]) = Some(body);
+        Body::new(GuardedBody { call: self.clone(), direction, has_ended: false })
+    }
+
+    fn poll_revoked(&self, direction: Direction, cx: &Context<'_>) -> Option<Status> {
+        self.readers[direction as usize].register(cx.waker());
+        self.revoked.get().cloned()
+    }
+
+    fn revoke(&self, status: Status) {
+        let _ = self.revoked.set(status);
+        for direction in [Direction::Request, Direction::Response] {
+            self.drop_body(direction);
+            self.readers[direction as usize].wake();
+        }
+    }
+
+    fn drop_body(&self, direction: Direction) {
+        // A response may own the request's body, so no lock is held while it is dropped.
+        let body = lock(&self.bodies[direction as usize]).take();
+        drop(body);
+    }
+}
+
+/// A body that ends with an error when its call is revoked.
+struct GuardedBody {
+    call: Arc<Call>,
+    direction: Direction,
+    has_ended: bool,
+}
+
+impl hyper::body::Body for GuardedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Some(status) = self.call.poll_revoked(self.direction, cx) else {
+            // Without a body, the call has just been revoked, which wakes this task.
+            let mut body = lock(&self.call.bodies[self.direction as usize]);
+            return body.as_mut().map_or(Poll::Pending, |body| Pin::new(body).poll_frame(cx));
+        };
+        // A request must never appear complete.
+        if self.direction == Direction::Request {
+            return Poll::Ready(Some(Err(status)));
+        }
+        if std::mem::replace(&mut self.has_ended, true) {
+            return Poll::Ready(None);
+        }
+        let mut trailers = http::HeaderMap::new();
+        Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
+    }
+}
+
+impl Drop for GuardedBody {
+    fn drop(&mut self) {
+        self.call.drop_body(self.direction);
+    }
+}

@@ -1,0 +1,125 @@
+//! Connections whose other end is known.
+
+use rswarm_control::ids::{NodeId, TaskId};
+use rswarm_control::model::Identity;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::UnixStream;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::server::Connected;
+
+/// How many connections may wait to be accepted by the daemon.
+const ACCEPT_BACKLOG: usize = 1024;
+
+/// Connections that have completed their handshake.
+pub type Incoming<IO> = ReceiverStream<io::Result<IdentifiedConnection<IO>>>;
+
+/// The other end of a connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
+pub enum Peer {
+    /// A client whose identity a listener has established. It may send an API token with each call.
+    Client(Arc<Identity>),
+    /// A server in the daemon's own process, such as the Docker API. It may name the address of its client.
+    OwnProcess(Arc<Identity>),
+    /// A client in a container, on the container's own API socket.
+    Container { task: TaskId, identity: Arc<Identity> },
+    /// A client on the control port. `node` is the identity in its certificate, if it has one; `expired` is whether the
+    /// certificate had expired when the client connected.
+    Remote { addr: SocketAddr, node: Option<NodeId>, expired: bool },
+}
+
+/// Connects to this daemon's API on behalf of clients.
+#[derive(Clone)]
+pub struct Connector(mpsc::Sender<io::Result<IdentifiedConnection<UnixStream>>>);
+
+impl Connector {
+    /// Also returns the connections, for the daemon to serve.
+    pub fn new() -> (Self, Incoming<UnixStream>) {
+        let (sender, incoming) = mpsc::channel(ACCEPT_BACKLOG);
+        (Self(sender), ReceiverStream::new(incoming))
+    }
+
+    /// Opens a connection whose calls have this identity.
+    ///
+    /// # Errors
+    /// If the daemon is stopping, or has too many connections to accept.
+    pub fn connect(&self, identity: Identity) -> io::Result<UnixStream> {
+        self.connect_as(Peer::Client(Arc::new(identity)))
+    }
+
+    pub(crate) fn connect_as(&self, peer: Peer) -> io::Result<UnixStream> {
+        let (near, far) = UnixStream::pair()?;
+        let accepted = self.0.try_send(Ok(IdentifiedConnection::new(far, peer)));
+        accepted.map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
+        Ok(near)
+    }
+
+    /// Hands over a connection from a Unix socket.
+    pub(super) async fn accept(&self, stream: UnixStream, peer: Peer) {
+        // This only fails when the daemon is stopping.
+        let _ = self.0.send(Ok(IdentifiedConnection::new(stream, peer))).await;
+    }
+}
+
+/// A connection with the identity of its other end.
+pub struct IdentifiedConnection<IO> {
+    io: IO,
+    peer: Peer,
+}
+
+impl<IO> IdentifiedConnection<IO> {
+    /// Combines a connection with the identity of its other end.
+    pub fn new(io: IO, peer: Peer) -> Self {
+        Self { io, peer }
+    }
+}
+
+impl<IO> Connected for IdentifiedConnection<IO> {
+    type ConnectInfo = Peer;
+
+    fn connect_info(&self) -> Peer {
+        self.peer.clone()
+    }
+}
+
+impl<IO: AsyncRead + Unpin> AsyncRead for IdentifiedConnection<IO> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_read(cx, buf)
+    }
+}
+
+impl<IO: AsyncWrite + Unpin> AsyncWrite for IdentifiedConnection<IO> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+}

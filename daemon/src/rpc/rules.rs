@@ -1,0 +1,162 @@
+//! Who may make each call. Calls that are not listed here are rejected.
+//!
+//! An action here is the least that a call needs in its namespace. Handlers and admission check the objects themselves.
+
+use rswarm_control::access::Action;
+
+/// The clients that may make a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rule {
+    /// A call about this machine, from its own clients.
+    Local(Action),
+    /// A call about the cluster, which other nodes may forward.
+    Cluster(Action),
+    /// Like `Cluster`, for any authenticated client.
+    Authenticated,
+    /// Like `Cluster`, also for clients without credentials.
+    Login,
+    /// A call between nodes.
+    Nodes(Nodes),
+}
+
+/// The nodes that may make a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Nodes {
+    /// Any client of the control port: the call checks a join token itself.
+    Joining,
+    /// Nodes that are members now.
+    Members,
+    /// Nodes with a certificate of this cluster, unless this node knows that they were removed.
+    Certified,
+    /// Nodes that are managers now.
+    Managers,
+    /// Current members of the Raft group. A demoted manager remains a member until its vote is removed.
+    RaftMembers,
+}
+
+impl Rule {
+    /// The rule for a gRPC path.
+    pub fn of(path: &str) -> Option<Self> {
+        let call = path.strip_prefix("/rswarm.v1.")?.split_once('/')?;
+        match call {
+            ("Accounts", "WhoAmI") => Some(Self::Authenticated),
+            ("Login", "GetLoginInfo" | "StartOidcLogin" | "LogIn" | "RenewLogin" | "LogOut") => {
+                Some(Self::Login)
+            }
+            _ => allowed_nodes(call)
+                .map(Self::Nodes)
+                .or_else(|| cluster_action(call).map(Self::Cluster))
+                .or_else(|| local_action(call).map(Self::Local)),
+        }
+    }
+
+    /// The action that a client needs.
+    pub fn action(self) -> Option<Action> {
+        match self {
+            Self::Local(action) | Self::Cluster(action) => Some(action),
+            Self::Authenticated | Self::Login | Self::Nodes(_) => None,
+        }
+    }
+
+    /// Whether a node may make the call on behalf of a client.
+    pub fn is_forwardable(self) -> bool {
+        matches!(self, Self::Cluster(_) | Self::Authenticated | Self::Login)
+    }
+}
+
+fn allowed_nodes(call: (&str, &str)) -> Option<Nodes> {
+    Some(match call {
+        ("Join", "IssueCertificate") => Nodes::Joining,
+        ("Raft", "Call" | "Append" | "Snapshot") => Nodes::RaftMembers,
+        ("Dispatcher", "Session" | "Goodbye" | "ListNeededImages") => Nodes::Members,
+        ("Agent", "TaskLogs" | "Enter" | "Ask" | "Peers" | "Throughput" | "Use" | "FindImage")
+        | ("Agent", "CopyImage" | "RemoveVolumes" | "MeasureVolumes" | "ExportVolume")
+        | ("ApiListener", "GetListenerReport")
+        | ("Audit", "AppendAuditRecords")
+        | ("BackupAgent", "RunVolumeBackup" | "CancelVolumeBackup" | "DownloadVolumeBackup")
+        | ("UploadTransfer", "Compare" | "Pull" | "WasSubmitted") => Nodes::Managers,
+        ("Blobs", "Turn" | "Have" | "Fetch") => Nodes::Certified,
+        // The handler further restricts this to managers, and to nodes that a manager has granted the repository.
+        ("BackupStore", "GrantRepository" | "UseRepository") => Nodes::Certified,
+        // The handler further restricts this to managers, and to nodes with a task that mounts the files.
+        ("UploadTransfer", "Fetch") => Nodes::Certified,
+        // The handler further restricts this to the target node of the volume move.
+        ("VolumeTransfer", "Pull") => Nodes::Certified,
+        _ => return None,
+    })
+}
+
+fn cluster_action(call: (&str, &str)) -> Option<Action> {
+    use Action::*;
+    Some(match call {
+        ("Accounts", "ListUsers" | "AddUser" | "ResetUser" | "RemoveUser") => ManageUsers,
+        ("Accounts", "DisableUser" | "EnableUser") => ManageUsers,
+        ("Accounts", "ListGrants" | "GrantRole" | "RevokeRole") => ManageGrants,
+        ("Accounts", "ListTokens" | "CreateToken" | "RemoveToken") => ManageTokens,
+        ("Accounts", "GetAccessSettings" | "UpdateAccessSettings") => ManageSettings,
+        ("Audit", "ListAuditRecords") => ReadAudit,
+        ("Autolock", "GetUnlockKey" | "ChangeAutolock" | "ListPendingManagers") => ManageAutolock,
+        ("Backups", "ListBackupPolicies" | "WatchBackup" | "ListBackupSnapshots") => ReadObjects,
+        ("Backups", "ChangeBackupPolicy") => RunBackup,
+        ("Backups", "RestoreVolumeBackup" | "VerifyVolumeBackup") => WriteBackup,
+        ("Control", "GetCluster" | "ListNodes" | "GetInternalCa") => ReadNodes,
+        ("Control", "ListServices" | "ListTasks" | "ListNetworks" | "ListContents") => ReadObjects,
+        ("Control", "ListRoutes" | "ListSets" | "ListClusterVolumes" | "WatchService") => ReadObjects,
+        ("Control", "MeasureVolumes") => ReadMetrics,
+        ("Control", "Logs") => ReadLogs,
+        ("Control", "UpdateService" | "Rebalance") => RestartService,
+        ("Control", "RollbackService") => RollBack,
+        ("Control", "PauseUpdate") => PauseUpdate,
+        ("Control", "CreateService" | "RemoveService") => WriteService,
+        ("Control", "CreateNetwork" | "UpdateNetwork" | "RemoveNetwork") => WriteNetwork,
+        ("Control", "AddPayload" | "CreateContent" | "UpdateContent" | "RemoveContent") => WriteContent,
+        ("Control", "ApplySet" | "RollbackSet" | "RemoveSet") => WriteStack,
+        ("Control", "RemoveSetVolumes" | "ChangeVolume" | "ExportVolume") => WriteVolume,
+        ("Control", "UpdateCluster") => ManageSettings,
+        ("Control", "RenewCertificates" | "RotateRoot" | "EndRotation" | "WatchRotation") => {
+            ManageCertificates
+        }
+        ("Control", "GetJoinTokens" | "RotateJoinToken") => ManageJoinTokens,
+        ("Control", "UpdateNode" | "RemoveNode" | "Leave") => ManageNodes,
+        ("CronJobs", "ListCronJobs") => ReadObjects,
+        ("CronJobs", "RunCronJob" | "SuspendCronJob") => RunCronJob,
+        ("CronJobs", "CreateCronJob" | "UpdateCronJob" | "RemoveCronJob") => WriteCronJob,
+        ("EventLog", "Events") => ReadEvents,
+        ("Insight", "Why") => Explain,
+        ("Insight", "Usage") => ReadMetrics,
+        ("Insight", "Rehearse" | "ApplyPlan") => RestartService,
+        ("Insight", "LookUpImage") | ("Registries", "LookUp") => WriteImage,
+        ("Insight", "Doctor") => ManageNodes,
+        ("Namespaces", "ListNamespaces") => ReadObjects,
+        ("Namespaces", "GetNamespaceUsage") => ReadMetrics,
+        ("Namespaces", "ChangeNamespace" | "SetClusterPolicy") => ManageNamespaces,
+        ("NetworkShares", "SetNetworkShare") => ShareNetwork,
+        ("Tasks", "Ask") => ReadObjects,
+        ("Tasks", "Enter") => Exec,
+        _ => return None,
+    })
+}
+
+fn local_action(call: (&str, &str)) -> Option<Action> {
+    use Action::*;
+    Some(match call {
+        ("Builds", "Build" | "Replicate" | "ListCache" | "PruneCache") => WriteImage,
+        ("Containers", "ListContainers" | "Ask") => ReadObjects,
+        ("Containers", "WatchContainers" | "WatchActivity") => ReadEvents,
+        ("Containers", "TaskLogs") => ReadLogs,
+        ("Containers", "StopContainer") => SignalTask,
+        ("Containers", "Enter") => Exec,
+        ("Local", "Status") => ReadNodes,
+        ("Local", "ListImages" | "InspectImages" | "ListVolumes") => ReadObjects,
+        ("Local", "PullImage" | "PushImage" | "LoadImage" | "SaveImages") => WriteImage,
+        ("Local", "TagImage" | "RemoveImage" | "PruneImages") => WriteImage,
+        ("Local", "CreateVolume" | "RemoveVolume" | "ImportVolume") => WriteVolume,
+        ("Local", "SnapshotVolume" | "RestoreVolume" | "RemoveSnapshot") => WriteVolume,
+        ("Local", "Login" | "Logout" | "ShareLogins") => WriteContent,
+        ("Local", "Init" | "Join" | "Leave" | "PrepareShutdown" | "Rejoin" | "Doctor") => ManageNodes,
+        ("Local", "Backup" | "Restore" | "RestoreSnapshot") => BackUpCluster,
+        ("ManagerLock", "Unlock") => ManageAutolock,
+        ("Uploads", "GetManifest" | "PutManifest" | "PutBlobs" | "Replicate" | "Compare") => WriteVolume,
+        _ => return None,
+    })
+}
