@@ -55,7 +55,7 @@ fn a_node_shows_and_changes_only_the_callers_objects() {
     assert_eq!([&shop, &admin].map(|user| user.run("image inspect planted:1").code), [0, 1]);
 
     admin.run("namespace update shop --quota volumes=1").success();
-    let directory = sandbox.directory.display();
+    let directory = sandbox.directory.path().display();
     shop.run(&format!("volume create -o type=none -o o=bind -o device={directory} host"))
         .rejected(1, &["host-volume"]);
     shop.run("volume create planted").success();
