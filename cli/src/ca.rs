@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// longer trusted and the join tokens change. The rotation waits for unreachable nodes.
 #[derive(Debug, clap::Args)]
 pub struct Ca {
-    /// Rotate the root CA certificate
+    /// Rotate the root CA certificate, which also invalidates all API tokens and logins
     #[arg(long, conflicts_with = "finish")]
     rotate: bool,
     /// Finish a rotation without the unreachable nodes, which must then join again

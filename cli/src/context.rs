@@ -5,19 +5,18 @@ use super::failure::{Failure, format_error};
 use super::output::progress::ProgressDisplay;
 pub use super::output::terminal::Color;
 use super::output::terminal::Output;
-use super::remote::DaemonAddress;
+use super::remote::{DaemonAddress, Target};
 use anyhow::{Context as _, Result};
-use rswarm_client::ssh::Remote;
 use rswarm_client::{Client, SharedResponseAge};
 use rswarm_proto::headers::Age;
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::PoisonError;
 
 /// The process-level resources that a command uses.
 pub struct Context {
-    daemon: Daemon,
+    pub(crate) target: Target,
     /// Set if stale reads are allowed; holds the age of the oldest response.
     pub stale_read_age: Option<SharedResponseAge>,
     /// The writer for results (standard output).
@@ -36,16 +35,10 @@ pub struct Context {
     pub check_machine: CheckMachine,
 }
 
-#[derive(Debug)]
-enum Daemon {
-    Local(PathBuf),
-    Remote(Remote),
-}
-
 impl fmt::Debug for Context {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Context")
-            .field("daemon", &self.daemon)
+            .field("daemon", &self.target.address)
             .field("live", &self.is_terminal)
             .finish_non_exhaustive()
     }
@@ -54,7 +47,7 @@ impl fmt::Debug for Context {
 impl Context {
     /// Creates a context that writes to this process's standard output and standard error.
     pub fn with_stdio(
-        address: DaemonAddress,
+        target: Target,
         stale: bool,
         program: fn() -> clap::Command,
         check_machine: CheckMachine,
@@ -69,10 +62,7 @@ impl Context {
         let has_template = std::env::args_os().any(|arg| arg.to_string_lossy().contains("{{"));
         let is_script = has_template && !io::stdout().is_terminal();
         Self {
-            daemon: match address {
-                DaemonAddress::Unix(socket) => Daemon::Local(socket),
-                DaemonAddress::Ssh(address) => Daemon::Remote(Remote::new(address)),
-            },
+            target,
             stale_read_age: stale.then(SharedResponseAge::default),
             out: if is_script { Output::new_verbatim(stdout) } else { Output::new(stdout, colors) },
             err: Output::new(Box::new(io::stderr()), colors),
@@ -96,23 +86,22 @@ impl Context {
 
     /// Connects to the daemon. With `ages`, stale reads are allowed, and their staleness is stored there.
     pub async fn connect(&self, ages: Option<SharedResponseAge>) -> rswarm_client::Result<Client> {
-        match &self.daemon {
-            Daemon::Local(socket) => rswarm_client::connect(socket, ages).await,
-            Daemon::Remote(remote) => remote.connect(ages).await,
-        }
+        Ok(self.target.connect().await?.client(ages))
     }
 
     /// Connects to the daemon. On a worker, a manager serves reads and masks values that look like secrets.
     pub async fn connect_or_masked(&self) -> rswarm_client::Result<Client> {
-        match &self.daemon {
-            Daemon::Local(socket) => rswarm_client::connect_or_masked(socket).await,
-            Daemon::Remote(remote) => remote.connect_or_masked().await,
-        }
+        Ok(self.target.connect().await?.masked_client())
+    }
+
+    /// The value of `--namespace` or `RSWARM_NAMESPACE`, which may be `*`.
+    pub fn namespace(&self) -> Option<&str> {
+        self.target.namespace.as_deref()
     }
 
     /// Whether the daemon is on another machine.
     pub fn is_remote(&self) -> bool {
-        matches!(self.daemon, Daemon::Remote(_))
+        !matches!(self.target.address, DaemonAddress::Unix(_))
     }
 
     /// The daemon's socket, for a `feature` that needs the daemon to be on this machine.
@@ -120,13 +109,14 @@ impl Context {
     /// # Errors
     /// With `help`, if the daemon is remote.
     pub fn local_socket(&self, feature: &str, help: &str) -> Result<&Path, Failure> {
-        match &self.daemon {
-            Daemon::Local(socket) => Ok(socket),
-            Daemon::Remote(remote) => {
-                Err(Failure::usage_error(format!("{feature} does not work over SSH ({})", remote.address()))
-                    .with_help(help))
-            }
-        }
+        let address = &self.target.address;
+        let transport = match address {
+            DaemonAddress::Unix(socket) => return Ok(socket),
+            DaemonAddress::Ssh(_) => "SSH",
+            DaemonAddress::Api(_) => "TLS",
+        };
+        Err(Failure::usage_error(format!("{feature} does not work over {transport} ({address})"))
+            .with_help(help))
     }
 
     /// The current cluster time, used to compute the ages of objects. It differs from this machine's time if either

@@ -48,6 +48,11 @@ impl Failure {
         Self::new(ExitStatus::Usage, what)
     }
 
+    /// The advice on what to do next.
+    pub fn help(&self) -> Option<&str> {
+        self.help.as_deref()
+    }
+
     /// Adds advice on what to do next.
     #[must_use]
     pub fn with_help(mut self, help: impl Into<String>) -> Self {

@@ -7,9 +7,13 @@
 #[macro_use]
 mod group;
 
+mod access;
 mod address_pools;
+mod audit;
+mod autolock;
 mod backup;
 mod backup_source;
+pub mod browser;
 mod build;
 mod ca;
 mod completion;
@@ -33,6 +37,7 @@ mod local_tasks;
 mod login;
 mod logout;
 mod logs;
+mod namespace;
 mod network;
 mod node;
 pub mod output;
@@ -150,6 +155,19 @@ pub enum Command {
     /// Manage configs: configuration files for containers
     #[command(subcommand, mut_subcommands(content::with_config_value_names))]
     Config(content::ContentCommand),
+    #[command(subcommand)]
+    Auth(access::auth::AuthCommand),
+    #[command(subcommand)]
+    User(access::user::UserCommand),
+    #[command(subcommand)]
+    Role(access::role::RoleCommand),
+    #[command(subcommand)]
+    Token(access::token::TokenCommand),
+    #[command(subcommand)]
+    Namespace(namespace::NamespaceCommand),
+    Unlock(autolock::Unlock),
+    UnlockKey(autolock::UnlockKey),
+    Audit(audit::Args),
     Login(login::Login),
     Logout(logout::Logout),
     #[command(subcommand)]
@@ -241,6 +259,14 @@ impl Command {
             Self::Volume(command) => Box::pin(command.run(cx)),
             Self::Secret(command) => Box::pin(command.run(ContentKind::Secret, cx)),
             Self::Config(command) => Box::pin(command.run(ContentKind::Config, cx)),
+            Self::Auth(command) => Box::pin(command.run(cx)),
+            Self::User(command) => Box::pin(command.run(cx)),
+            Self::Role(command) => Box::pin(command.run(cx)),
+            Self::Token(command) => Box::pin(command.run(cx)),
+            Self::Namespace(command) => Box::pin(command.run(cx)),
+            Self::Unlock(command) => Box::pin(command.run(cx)),
+            Self::UnlockKey(command) => Box::pin(command.run(cx)),
+            Self::Audit(command) => Box::pin(command.run(cx)),
             Self::Login(command) => Box::pin(command.run(cx)),
             Self::Logout(command) => Box::pin(command.run(cx)),
             Self::Context(command) => return command.run(cx),

@@ -1,6 +1,9 @@
 //! `rswarm update --placement binpack`
 
+use crate::access::settings::AccessOptions;
 use crate::address_pools::PoolOptions;
+use crate::autolock::AutolockOptions;
+use crate::namespace::PolicyOptions;
 use crate::{Context, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
@@ -20,6 +23,12 @@ pub struct Update {
     rebalance_on_return: Option<bool>,
     #[command(flatten)]
     pools: PoolOptions,
+    #[command(flatten)]
+    autolock: AutolockOptions,
+    #[command(flatten)]
+    policy: PolicyOptions,
+    #[command(flatten)]
+    access: AccessOptions,
 }
 
 /// The placement strategy, as an option's value.
@@ -34,11 +43,11 @@ enum StrategyArg {
 impl Update {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let address_pools = self.pools.request();
-        if address_pools.is_none()
-            && self.placement.is_none()
-            && self.task_history_limit.is_none()
-            && self.rebalance_on_return.is_none()
-        {
+        let changes_scheduling = address_pools.is_some()
+            || self.placement.is_some()
+            || self.task_history_limit.is_some()
+            || self.rebalance_on_return.is_some();
+        if !changes_scheduling && !self.policy.is_set() && !self.access.is_set() && !self.autolock.is_set() {
             let failure = Failure::general("nothing to change");
             return Err(failure.with_help("see `rswarm update --help` for the available options").into());
         }
@@ -54,9 +63,20 @@ impl Update {
             address_pools,
             ..Default::default()
         };
-        let mut client = cx.client().await?;
-        let updated = client.control.update_cluster(request).await;
-        cx.print_warnings(&updated.into_message().context("cannot update the cluster")?.warnings)?;
+        if changes_scheduling {
+            let mut client = cx.client().await?;
+            let updated = client.control.update_cluster(request).await;
+            cx.print_warnings(&updated.into_message().context("cannot update the cluster")?.warnings)?;
+        }
+        if self.policy.is_set() {
+            self.policy.apply(cx).await?;
+        }
+        if self.access.is_set() {
+            self.access.apply(cx).await?;
+        }
+        if self.autolock.is_set() {
+            self.autolock.apply(cx).await?;
+        }
         writeln!(cx.out, "Cluster updated.")?;
         Ok(())
     }

@@ -26,9 +26,10 @@ impl Container {
         Ok(Self { id: container_id::from_task_id_text(&state.task), state, task })
     }
 
-    /// The container's name: `web.1.` and the task's id, as in Docker.
+    /// The container's name: `web.1.` and the task's id, as in Docker. A namespace is separated by a dot, because
+    /// Docker's clients take a name with a slash for a link.
     pub fn name(&self) -> String {
-        format!("{}.{}", self.state.name, self.state.task)
+        format!("{}.{}", self.state.name.replace('/', "."), self.state.task)
     }
 
     /// Whether it is running or paused.

@@ -3,21 +3,27 @@
 //! Calls return a response or an [`Error`] with a hint. Cluster requests get a request ID and are retried if the daemon
 //! restarts. Policy, output formatting and exit codes are deliberately left to callers.
 
+pub mod autolock;
+mod connection;
 mod container;
 mod error;
 pub mod lists;
 mod newer_options;
 mod retrying_channel;
 pub mod ssh;
+pub mod tls;
 
+pub use connection::{Connection, parse_namespace};
 pub use container::Container;
 pub use error::Error;
 pub use retrying_channel::{RetryingChannel, SharedResponseAge};
 
 use bytes::Bytes;
-use hyper_util::rt::TokioIo;
 use rswarm_control::model::{BackupPolicy, CronJob};
 use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::accounts_client::AccountsClient;
+use rswarm_proto::v1::audit_client::AuditClient;
+use rswarm_proto::v1::autolock_client::AutolockClient;
 use rswarm_proto::v1::backups_client::BackupsClient;
 use rswarm_proto::v1::builds_client::BuildsClient;
 use rswarm_proto::v1::containers_client::ContainersClient;
@@ -26,16 +32,20 @@ use rswarm_proto::v1::cron_jobs_client::CronJobsClient;
 use rswarm_proto::v1::event_log_client::EventLogClient;
 use rswarm_proto::v1::insight_client::InsightClient;
 use rswarm_proto::v1::local_client::LocalClient;
+use rswarm_proto::v1::login_client::LoginClient;
+use rswarm_proto::v1::manager_lock_client::ManagerLockClient;
+use rswarm_proto::v1::namespaces_client::NamespacesClient;
+use rswarm_proto::v1::network_shares_client::NetworkSharesClient;
 use rswarm_proto::v1::registries_client::RegistriesClient;
 use rswarm_proto::v1::tasks_client::TasksClient;
 use rswarm_proto::v1::uploads_client::UploadsClient;
 use rswarm_proto::windows;
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::Pin;
 use tokio::net::UnixStream;
 use tonic::Code;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::Endpoint;
 
 /// A result of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -49,27 +59,41 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Clients of a daemon's services.
 #[derive(Clone, Debug)]
 pub struct Client {
+    /// Users, grants and API tokens.
+    pub accounts: AccountsClient<RetryingChannel>,
+    /// The audit log.
+    pub audit: AuditClient<Connection>,
+    /// The unlock key.
+    pub autolock: AutolockClient<RetryingChannel>,
+    /// Unlocking this manager.
+    pub manager_lock: ManagerLockClient<Connection>,
+    /// Logins of users.
+    pub login: LoginClient<Connection>,
+    /// Namespaces, with their quotas and policies.
+    pub namespaces: NamespacesClient<RetryingChannel>,
+    /// Networks that namespaces share.
+    pub network_shares: NetworkSharesClient<RetryingChannel>,
     /// Backup policies, runs and snapshots.
     pub backups: BackupsClient<RetryingChannel>,
-    builds: BuildsClient<Channel>,
+    builds: BuildsClient<Connection>,
     /// The containers of this machine.
-    pub containers: ContainersClient<Channel>,
+    pub containers: ContainersClient<Connection>,
     /// The cluster's objects.
     pub control: ControlClient<RetryingChannel>,
     /// Cron jobs.
     pub cron: CronJobsClient<RetryingChannel>,
     /// The cluster's events.
-    pub events: EventLogClient<Channel>,
+    pub events: EventLogClient<Connection>,
     /// Explanations of the cluster's state.
     pub diagnostics: InsightClient<RetryingChannel>,
     /// Operations on this machine only.
-    pub local: LocalClient<Channel>,
+    pub local: LocalClient<Connection>,
     /// Image registry lookups, made from this machine.
-    pub registries: RegistriesClient<Channel>,
+    pub registries: RegistriesClient<Connection>,
     /// Access to running tasks.
-    pub tasks: TasksClient<Channel>,
+    pub tasks: TasksClient<Connection>,
     /// The files of relative bind mounts.
-    pub uploads: UploadsClient<Channel>,
+    pub uploads: UploadsClient<Connection>,
 }
 
 /// What is backed up, and what is not.
@@ -86,43 +110,17 @@ pub struct BackupPolicies {
 /// # Errors
 /// If no daemon is listening there, with a hint for the user.
 pub async fn connect(socket: &Path, ages: Option<SharedResponseAge>) -> Result<Client> {
-    let channel = connect_channel(socket).await?;
-    Ok(build_clients(channel.clone(), RetryingChannel::new(channel, ages)))
+    Ok(Connection::open(socket).await?.client(ages))
 }
 
 /// Connects to the daemon at `socket`. On a worker, a manager serves reads and masks values that look like secrets.
 pub async fn connect_or_masked(socket: &Path) -> Result<Client> {
-    let channel = connect_channel(socket).await?;
-    Ok(build_clients(channel.clone(), RetryingChannel::new(channel, None).allow_masked_reads()))
-}
-
-async fn connect_channel(socket: &Path) -> Result<Channel> {
-    // Try to connect first, because the channel's own error has little detail.
-    UnixStream::connect(socket).await.map_err(|error| daemon_unreachable_error(socket, &error))?;
-    Ok(lazy_channel(socket.to_owned()))
-}
-
-/// Not `async`, so that the HTTP client is compiled once here and not in every calling crate.
-fn lazy_channel(path: PathBuf) -> Channel {
-    let connector = tower::service_fn(move |_: Uri| {
-        let path = path.clone();
-        async move { Ok::<_, io::Error>(TokioIo::new(UnixStream::connect(path).await?)) }
-    });
-    base_endpoint().connect_with_connector_lazy(connector)
+    Ok(Connection::open(socket).await?.masked_client())
 }
 
 /// Creates clients that connect through `connect`, for code that runs in the daemon's process.
 pub fn with_connector(connect: impl Fn() -> io::Result<UnixStream> + Send + 'static) -> Client {
-    with_boxed_connector(Box::new(connect))
-}
-
-fn with_boxed_connector(connect: Box<dyn Fn() -> io::Result<UnixStream> + Send>) -> Client {
-    let connector = tower::service_fn(move |_: Uri| {
-        let connected = connect().map(TokioIo::new);
-        async move { connected }
-    });
-    let channel = base_endpoint().connect_with_connector_lazy(connector);
-    build_clients(channel.clone(), RetryingChannel::new(channel, None))
+    Connection::with_connector(Box::new(connect)).client(None)
 }
 
 fn base_endpoint() -> Endpoint {
@@ -131,8 +129,17 @@ fn base_endpoint() -> Endpoint {
         .initial_connection_window_size(windows::CONNECTION_BYTES)
 }
 
-fn build_clients(channel: Channel, retrying: RetryingChannel) -> Client {
+fn build_clients(channel: Connection, ages: Option<SharedResponseAge>, may_be_masked: bool) -> Client {
+    let retrying = RetryingChannel::new(channel.clone(), ages, may_be_masked);
     Client {
+        accounts: AccountsClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
+        audit: AuditClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
+        manager_lock: ManagerLockClient::new(channel.clone()),
+        autolock: AutolockClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
+        login: LoginClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
+        namespaces: NamespacesClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
+        network_shares: NetworkSharesClient::new(retrying.clone())
+            .max_decoding_message_size(RESPONSE_BYTES_MAX),
         backups: BackupsClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         builds: BuildsClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         containers: ContainersClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
@@ -178,7 +185,7 @@ type ResponseFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>
 
 impl Client {
     /// Image builds on the connected node. A build cannot be replayed, so calls are neither retried nor timed out.
-    pub fn builds(&self) -> BuildsClient<Channel> {
+    pub fn builds(&self) -> BuildsClient<Connection> {
         self.builds.clone()
     }
 

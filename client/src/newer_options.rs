@@ -1,11 +1,11 @@
 //! Avoids sending new options to an older daemon, which would ignore them and report success: the binary on a machine
 //! may be newer than its running daemon. Newer daemons check for themselves that all managers support a request.
 
+use crate::Connection;
 use rswarm_proto::request_level;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::local_client::LocalClient;
 use tonic::Status;
-use tonic::transport::Channel;
 
 /// The feature level of daemons that do not report one.
 const DEFAULT_FEATURE_LEVEL: u32 = 5;
@@ -14,7 +14,7 @@ const DEFAULT_FEATURE_LEVEL: u32 = 5;
 ///
 /// # Errors
 /// If the daemon is too old.
-pub async fn check(channel: Channel, path: &str, body: &[u8]) -> Result<(), Status> {
+pub async fn check(channel: Connection, path: &str, body: &[u8]) -> Result<(), Status> {
     let needed = request_level::required_level(path, body);
     if needed <= DEFAULT_FEATURE_LEVEL {
         return Ok(());

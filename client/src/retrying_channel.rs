@@ -2,6 +2,7 @@
 //! before the response: a daemon may be restarted at any time, and the cluster executes a request only once even if
 //! it arrives twice.
 
+use crate::Connection;
 use crate::newer_options;
 use bytes::Bytes;
 use http::HeaderValue;
@@ -16,7 +17,6 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tonic::Status;
 use tonic::body::Body;
-use tonic::transport::Channel;
 use tower::Service;
 
 /// How long the channel waits for the daemon to come back.
@@ -25,7 +25,15 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The gRPC services whose calls are retried. Each of their requests is a single message.
-const RETRIED_SERVICES: [&str; 3] = ["/rswarm.v1.Control/", "/rswarm.v1.CronJobs/", "/rswarm.v1.Backups/"];
+const RETRIED_SERVICES: [&str; 7] = [
+    "/rswarm.v1.Autolock/",
+    "/rswarm.v1.Accounts/",
+    "/rswarm.v1.Namespaces/",
+    "/rswarm.v1.NetworkShares/",
+    "/rswarm.v1.Control/",
+    "/rswarm.v1.CronJobs/",
+    "/rswarm.v1.Backups/",
+];
 /// The methods of [`RETRIED_SERVICES`] that have a streaming response.
 const STREAMING_METHODS: [&str; 6] = [
     "/rswarm.v1.Control/ExportVolume",
@@ -42,7 +50,7 @@ pub type SharedResponseAge = Arc<Mutex<Option<Age>>>;
 /// A channel to a daemon.
 #[derive(Clone, Debug)]
 pub struct RetryingChannel {
-    channel: Channel,
+    channel: Connection,
     /// Set if stale reads are allowed.
     stale_read_age: Option<SharedResponseAge>,
     /// Whether responses may contain masked values.
@@ -50,14 +58,8 @@ pub struct RetryingChannel {
 }
 
 impl RetryingChannel {
-    /// Wraps `channel`. With `ages`, stale reads are allowed.
-    pub fn new(channel: Channel, ages: Option<SharedResponseAge>) -> Self {
-        Self { channel, stale_read_age: ages, may_be_masked: false }
-    }
-
-    /// Allows reads on a worker too, with values that look like secrets masked.
-    pub fn allow_masked_reads(self) -> Self {
-        Self { may_be_masked: true, ..self }
+    pub(crate) fn new(channel: Connection, ages: Option<SharedResponseAge>, may_be_masked: bool) -> Self {
+        Self { channel, stale_read_age: ages, may_be_masked }
     }
 }
 
@@ -116,14 +118,12 @@ impl Service<http::Request<Body>> for RetryingChannel {
     }
 }
 
-async fn send_once(mut channel: Channel, request: http::Request<Body>) -> Result<HttpResponse, Status> {
-    let ready = std::future::poll_fn(|cx| channel.poll_ready(cx)).await;
-    ready.map_err(|error| Status::from_error(Box::new(error)))?;
-    channel.call(request).await.map_err(|error| Status::from_error(Box::new(error)))
+async fn send_once(mut channel: Connection, request: http::Request<Body>) -> Result<HttpResponse, Status> {
+    channel.call(request).await
 }
 
 /// Sends a request after checking that the daemon supports its options.
-async fn send_checked(channel: Channel, request: http::Request<Body>) -> Result<HttpResponse, Status> {
+async fn send_checked(channel: Connection, request: http::Request<Body>) -> Result<HttpResponse, Status> {
     let (head, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
     newer_options::check(channel.clone(), head.uri.path(), &body).await?;
@@ -131,7 +131,10 @@ async fn send_checked(channel: Channel, request: http::Request<Body>) -> Result<
 }
 
 /// Retries the request until there is a complete response, or the daemon has been down for too long.
-async fn send_with_retries(channel: Channel, request: http::Request<Body>) -> Result<HttpResponse, Status> {
+async fn send_with_retries(
+    channel: Connection,
+    request: http::Request<Body>,
+) -> Result<HttpResponse, Status> {
     let (head, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
     newer_options::check(channel.clone(), head.uri.path(), &body).await?;
@@ -152,8 +155,7 @@ async fn send_with_retries(channel: Channel, request: http::Request<Body>) -> Re
 }
 
 /// The response with its body buffered; `None` if the connection broke before its end.
-async fn send_buffered(mut channel: Channel, request: http::Request<Body>) -> Option<HttpResponse> {
-    std::future::poll_fn(|cx| channel.poll_ready(cx)).await.ok()?;
+async fn send_buffered(mut channel: Connection, request: http::Request<Body>) -> Option<HttpResponse> {
     let (head, body) = channel.call(request).await.ok()?.into_parts();
     let body: http_body_util::Collected<Bytes> = body.collect().await.ok()?;
     // A complete response has a `grpc-status`, in its headers or its trailers.

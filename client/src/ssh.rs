@@ -3,7 +3,7 @@
 //! The user's own `ssh` applies their configuration, agent, jump hosts and host key checks. All requests of a command
 //! share one SSH connection, which is reopened if it breaks.
 
-use crate::{Client, Error, Result, RetryingChannel, SharedResponseAge, base_endpoint, build_clients};
+use crate::{Connection, Error, Result, base_endpoint};
 use hyper_util::rt::TokioIo;
 use std::fmt;
 use std::io;
@@ -14,7 +14,6 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::process::{Child, ChildStderr, Command};
-use tokio::sync::OnceCell;
 use tonic::Code;
 use tonic::transport::{Channel, Uri};
 
@@ -84,39 +83,10 @@ impl fmt::Display for SshAddress {
     }
 }
 
-/// A remote daemon, which is connected on first use.
-#[derive(Debug)]
-pub struct Remote {
-    address: SshAddress,
-    /// A failure is kept too, so that a command logs in only once.
-    channel: OnceCell<Result<Channel>>,
-}
-
-impl Remote {
-    /// The daemon at `address`.
-    pub fn new(address: SshAddress) -> Self {
-        Self { address, channel: OnceCell::new() }
-    }
-
-    /// Its address.
-    pub fn address(&self) -> &SshAddress {
-        &self.address
-    }
-
-    /// Like [`crate::connect`]. An error includes what `ssh` has printed.
-    pub async fn connect(&self, ages: Option<SharedResponseAge>) -> Result<Client> {
-        let channel = self.channel().await?;
-        Ok(build_clients(channel.clone(), RetryingChannel::new(channel, ages)))
-    }
-
-    /// Like [`crate::connect_or_masked`].
-    pub async fn connect_or_masked(&self) -> Result<Client> {
-        let channel = self.channel().await?;
-        Ok(build_clients(channel.clone(), RetryingChannel::new(channel, None).allow_masked_reads()))
-    }
-
-    fn channel(&self) -> crate::ResponseFuture<'_, Channel> {
-        Box::pin(async { self.channel.get_or_init(|| open_channel(self.address.clone())).await.clone() })
+impl SshAddress {
+    /// Logs in, and connects to the daemon. An error includes what `ssh` has printed.
+    pub fn connect(&self) -> crate::ResponseFuture<'_, Connection> {
+        Box::pin(async { open_channel(self.clone()).await.map(Connection::new) })
     }
 }
 

@@ -1,7 +1,8 @@
 //! Parses the URI of a request.
 
 use crate::Failure;
-use http::Uri;
+use http::{Method, Uri};
+use rswarm_control::model::is_namespace_name;
 
 /// A parsed request URI.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +37,24 @@ impl RequestUri {
         };
         let query = pairs.map(pair).collect::<Result<_, Failure>>()?;
         Ok(Self { version, path, query })
+    }
+}
+
+/// Makes one segment of a name such as `shop/web`, whose slash Docker's clients do not escape. `/services/shop/logs`
+/// remains the logs of the service `shop`.
+pub(crate) fn join_qualified_name(method: &Method, path: &mut Vec<String>) {
+    let [kind, namespace, name, action @ ..] = path.as_slice() else { return };
+    let is_qualified = match (kind.as_str(), action.is_empty() && method != Method::DELETE) {
+        ("services" | "tasks", true) if name == "logs" => false,
+        ("containers", may_be_action) => !may_be_action,
+        ("services" | "tasks" | "networks" | "secrets" | "configs" | "volumes", may_be_action) => {
+            !may_be_action || method != Method::POST
+        }
+        _ => false,
+    };
+    if is_qualified && is_namespace_name(namespace) {
+        path[1] = format!("{namespace}/{name}");
+        path.remove(2);
     }
 }
 
@@ -87,6 +106,24 @@ mod tests {
         let listed = read("/v1.41/tasks/?a=b+c&a&&").expect("it is whole");
         let query = vec![("a".to_owned(), "b c".to_owned()), ("a".to_owned(), String::new())];
         assert_eq!(listed, RequestUri { version: Some((1, 41)), path: vec!["tasks".to_owned()], query });
+    }
+
+    #[test]
+    fn a_qualified_name_is_one_segment() {
+        for (method, expected) in [
+            (Method::GET, "services shop/web"),
+            (Method::GET, "services shop logs"),
+            (Method::DELETE, "services shop/logs"),
+            (Method::POST, "services shop update"),
+            (Method::POST, "secrets shop/key update"),
+            (Method::HEAD, "containers web archive"),
+            (Method::GET, "containers shop/web.1 json"),
+            (Method::GET, "images shop web json"),
+        ] {
+            let mut path = expected.split([' ', '/']).map(String::from).collect();
+            join_qualified_name(&method, &mut path);
+            assert_eq!(path.join(" "), expected);
+        }
     }
 
     #[test]

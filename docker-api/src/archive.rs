@@ -105,7 +105,7 @@ pub(crate) async fn write(api: &Api, call: &mut Call, name: &str) -> Result<Repl
 }
 
 async fn open(api: &Api, name: &str, copy: pb::CopyStream) -> Result<TaskStream, Failure> {
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let task = Containers::fetch(&mut client).await?.find(name)?.state.task.clone();
     TaskStream::open(api, &mut client, task, Kind::Copy(copy), false).await
 }

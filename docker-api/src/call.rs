@@ -37,7 +37,8 @@ impl Call {
     pub(crate) fn new(mut request: http::Request<Incoming>, share: &SocketLimits) -> Result<Self, Failure> {
         let upgrade = hyper::upgrade::on(&mut request);
         let (Parts { method, uri, headers, .. }, body) = request.into_parts();
-        let RequestUri { version, path, query } = RequestUri::read(&uri)?;
+        let RequestUri { version, mut path, query } = RequestUri::read(&uri)?;
+        address::join_qualified_name(&method, &mut path);
         let newest = || address::version(&format!("v{}", crate::VERSION));
         let version = version.or_else(newest).unwrap_or_default();
         Ok(Self {

@@ -1,17 +1,23 @@
 //! Client connections, each of which serves requests in sequence.
 
+use crate::clients::{Authenticator, HttpClient, Origin, RemoteClients};
 use crate::reply::{Body, Reply};
 use crate::{Api, Call, routes};
 use anyhow::{Context, Result};
+use http::HeaderValue;
+use http::header::CONNECTION;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use rswarm_proto::headers::CLIENT_ADDRESS;
 use std::convert::Infallible;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::UnixStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
@@ -31,7 +37,7 @@ pub(crate) struct Connections {
 
 impl Connections {
     pub(crate) fn new(api: Api) -> Self {
-        let permits = Arc::new(Semaphore::new(api.limits.connections));
+        let permits = Arc::new(Semaphore::new(api.shared.limits.connections));
         Self { api: Arc::new(api), permits, open: JoinSet::new() }
     }
 
@@ -40,29 +46,49 @@ impl Connections {
         self.permits.clone().acquire_owned().await.context("the semaphore is never closed")
     }
 
-    /// Serves requests on a connection, if `opened` succeeds.
+    /// Serves requests on a connection, if `opened` succeeds. `address` is that of a remote client, for the audit log.
     pub(crate) fn serve_connection<S>(
         &mut self,
         permit: OwnedSemaphorePermit,
+        address: Option<IpAddr>,
         opened: impl Future<Output = Option<S>> + Send + 'static,
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let api = self.api.clone();
+        let api = match address
+            .and_then(|address| HeaderValue::try_from(address.to_canonical().to_string()).ok())
+        {
+            Some(address) => Arc::new(
+                self.api.with_connection(self.api.connection.clone().with_header(CLIENT_ADDRESS, address)),
+            ),
+            None => self.api.clone(),
+        };
         self.open.spawn(async move {
             let _permit = permit;
             let Some(stream) = opened.await else { return };
-            let response = |request| handle_request(api.clone(), request);
-            let served = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(HEADER_TIMEOUT)
-                .max_buf_size(HEADER_BYTES_MAX)
-                .serve_connection(TokioIo::new(stream), service_fn(response))
-                .with_upgrades();
-            if let Err(error) = served.await {
-                tracing::debug!(%error, "Docker API connection failed");
-            }
+            serve(stream, Origin::Listener(api)).await;
         });
+    }
+}
+
+impl RemoteClients {
+    /// Serves a connection to `api-addr` in a new task. The daemon terminates TLS, limits the number of connections,
+    /// and closes those whose credential is revoked.
+    pub fn serve(&self, stream: UnixStream, daemon: Arc<dyn Authenticator>) {
+        tokio::spawn(serve(stream, Origin::Remote(self.clone(), daemon)));
+    }
+}
+
+async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, origin: Origin) {
+    let client = Arc::new(HttpClient::new(origin));
+    let served = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(HEADER_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service_fn(|request| handle_request(client.clone(), request)))
+        .with_upgrades();
+    if let Err(error) = served.await {
+        tracing::debug!(%error, "Docker API connection failed");
     }
 }
 
@@ -73,18 +99,20 @@ pub(crate) async fn pause(error: &io::Error) {
 }
 
 async fn handle_request(
-    api: Arc<Api>,
+    client: Arc<HttpClient>,
     request: hyper::Request<Incoming>,
 ) -> Result<http::Response<Body>, Infallible> {
-    let mut reply = match Call::new(request, &api.limits) {
-        Ok(mut call) => {
+    let api = client.select_api(request.headers());
+    let mut reply = match api.map(|api| (Call::new(request, &api.shared.limits), api)) {
+        Ok((Ok(mut call), api)) => {
             let is_head = call.method == http::Method::HEAD;
             let reply = routes::dispatch(&api, &mut call).await;
             call.discard_body().await;
             let reply = reply.unwrap_or_else(|failure| Reply::from_failure(&failure));
             if is_head { reply.without_body() } else { reply }
         }
-        Err(failure) => Reply::from_failure(&failure),
+        Ok((Err(failure), _)) => Reply::from_failure(&failure),
+        Err(failure) => Reply::from_failure(&failure).header(CONNECTION, HeaderValue::from_static("close")),
     };
     reply.add_common_headers();
     Ok(reply.0)

@@ -12,7 +12,7 @@ use serde_json::json;
 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["id", "label", "name", "names"])?;
-    let all: Vec<(Content, _)> = api.client().await?.fetch_contents(kind(call).into(), &[], true).await?;
+    let all: Vec<(Content, _)> = api.client().fetch_contents(kind(call).into(), &[], true).await?;
     let passing = all.iter().filter(|(content, _)| passes_filters(&filters, content));
     let rendered: Vec<Value> = passing.map(|(of, bytes)| render_content(of, bytes.as_deref())).collect();
     Ok(Reply::value(&rendered.into()))
@@ -20,7 +20,7 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let (kind, name) = (kind(call), call.path[1].clone());
-    let (of, bytes) = find(&mut api.client().await?, kind, &name).await?;
+    let (of, bytes) = find(&mut api.client(), kind, &name).await?;
     Ok(Reply::value(&render_content(&of, bytes.as_deref())))
 }
 
@@ -28,7 +28,7 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     let kind = kind(call);
     let (ContentDraft { name, labels, template, bytes, .. }, _) =
         read::parse_content(&call.read_json().await?, kind)?;
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let request = pb::CreateContentRequest {
         kind: pb::ContentKind::from(kind).into(),
         name,
@@ -46,7 +46,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     let (kind, name, version) = (kind(call), call.path[1].clone(), versions::read(call)?);
     let json = call.read_json().await?;
     let (draft, _) = read::parse_content(&json, kind)?;
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let (before, _) = find(&mut client, kind, &name).await?;
     if draft.name != before.name || (draft.template && !before.template) {
         return Err(Failure::invalid(format!("only the labels and the data of a {kind} can change")));
@@ -72,7 +72,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let kind = pb::ContentKind::from(kind(call)).into();
     let request = pb::RemoveContentRequest { kind, content: call.path[1].clone() };
-    api.client().await?.control.remove_content(request).await?;
+    api.client().control.remove_content(request).await?;
     Ok(Reply::empty(StatusCode::NO_CONTENT))
 }
 
@@ -94,5 +94,5 @@ fn passes_filters(filters: &Filters, content: &Content) -> bool {
     filters.passes("id", |id| content.id.to_string().starts_with(id))
         && filters.passes("name", |name| content.name.starts_with(name))
         && filters.passes("names", |name| content.name == name)
-        && filters.labels("label", &content.labels)
+        && filters.object_labels(&content.name, &content.labels)
 }

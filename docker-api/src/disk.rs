@@ -32,7 +32,7 @@ impl DiskUsage {
 }
 
 pub(crate) async fn df(api: &Api, call: &Call) -> Result<Reply, Failure> {
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let containers = containers::list_all(&mut client).await?;
     let images = images::list_all(&mut client).await?;
     let volumes = client

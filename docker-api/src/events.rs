@@ -63,7 +63,7 @@ type Sender = mpsc::Sender<EventLine>;
 
 pub(crate) async fn stream_events(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let status = client.brief_status().await?;
     let earlier_ms = now_ms().saturating_sub(CLOCK_SKEW_MS);
     let (since_ms, after) = match call.query("since") {

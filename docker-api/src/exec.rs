@@ -12,6 +12,7 @@ use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 
 /// The maximum number of exec instances retained. Clients request the exit code after the process exits.
 const EXECS_MAX: usize = 1_024;
@@ -122,7 +123,7 @@ struct ExecGuard {
 
 impl ExecGuard {
     fn new(api: &Api, id: &str) -> Self {
-        Self { execs: api.execs.clone(), id: id.to_owned(), code: None }
+        Self { execs: api.shared.execs.clone(), id: id.to_owned(), code: None }
     }
 
     fn finish(mut self, code: Option<i32>) {
@@ -137,12 +138,19 @@ impl Drop for ExecGuard {
 }
 
 pub(crate) async fn create(api: &Api, call: &mut Call, name: &str) -> Result<Reply, Failure> {
+    // An empty stream asks the daemon for the permission, before a viewer can use memory.
+    let (_, no_input) = mpsc::channel::<pb::EnterInput>(1);
+    if let Err(status) = api.client().containers.enter(ReceiverStream::new(no_input)).await
+        && status.code() == tonic::Code::PermissionDenied
+    {
+        return Err(status.into());
+    }
     let body = call.read_json().await?;
     let container = find_running(api, name).await?;
     let id =
         format!("{:032x}{:032x}", u128::from_le_bytes(random_bytes()), u128::from_le_bytes(random_bytes()));
     let (task, stream_config) = (container.task, parse_exec_config(&body)?);
-    api.execs.add(Exec {
+    api.shared.execs.add(Exec {
         id: id.clone(),
         container: container.id,
         task,
@@ -188,8 +196,8 @@ fn console_size(body: &Json) -> pb::WindowSize {
 
 pub(crate) async fn start(api: &Api, call: &mut Call, id: &str) -> Result<Reply, Failure> {
     let body = call.read_json().await?;
-    let mut client = api.client().await?;
-    let Exec { task, mut stream_config, .. } = api.execs.mark_running(id)?;
+    let mut client = api.client();
+    let Exec { task, mut stream_config, .. } = api.shared.execs.mark_running(id)?;
     let run = ExecGuard::new(api, id);
     stream_config.detach = get_ignoring_case(&body, "Detach") == true;
     let (detach, tty) = (stream_config.detach, stream_config.tty.is_some());
@@ -212,7 +220,7 @@ fn connect(call: &mut Call, run: ExecGuard, opened: TaskStream) -> Result<Reply,
 }
 
 pub(crate) fn inspect(api: &Api, id: &str) -> Result<Reply, Failure> {
-    let Exec { id, container, stream_config, progress, .. } = api.execs.get(id)?;
+    let Exec { id, container, stream_config, progress, .. } = api.shared.execs.get(id)?;
     let code = match progress {
         ExecState::Ended(code) => code,
         ExecState::Created | ExecState::Running => None,
@@ -243,7 +251,7 @@ pub(crate) async fn resize(api: &Api, call: &Call, id: &str) -> Result<Reply, Fa
         text.parse().map_err(|_| Failure::invalid(format!("invalid terminal size: {key}={text}")))
     };
     let size = pb::WindowSize { rows: side("h")?, columns: side("w")? };
-    let terminal = api.execs.lock_table().terminals.get(id).cloned();
+    let terminal = api.shared.execs.lock_table().terminals.get(id).cloned();
     let terminal = terminal.ok_or_else(|| {
         Failure::new(
             StatusCode::CONFLICT,
@@ -262,8 +270,7 @@ pub(crate) async fn resize_container(api: &Api, call: &Call, name: &str) -> Resu
 pub(crate) async fn attach(api: &Api, call: &mut Call, name: &str) -> Result<Reply, Failure> {
     let container = find_running(api, name).await?;
     let stream_config = Kind::Attach(pb::AttachStream { stdin: call.query_flag("stdin"), size: None });
-    let opened =
-        TaskStream::open(api, &mut api.client().await?, container.task, stream_config, false).await?;
+    let opened = TaskStream::open(api, &mut api.client(), container.task, stream_config, false).await?;
     connect(call, ExecGuard::new(api, &container.id), opened)
 }
 
@@ -274,7 +281,7 @@ struct RunningContainer {
 }
 
 async fn find_running(api: &Api, name: &str) -> Result<RunningContainer, Failure> {
-    let containers = Containers::fetch(&mut api.client().await?).await?;
+    let containers = Containers::fetch(&mut api.client()).await?;
     let container = containers.find(name)?;
     let (id, task) = (container.id.clone(), container.state.task.clone());
     match container.is_running_or_paused() {

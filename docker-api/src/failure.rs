@@ -32,6 +32,7 @@ impl From<rswarm_client::Error> for Failure {
     fn from(error: rswarm_client::Error) -> Self {
         let elsewhere = matches!(error.reason, Some(Reason::NoCluster | Reason::NotManager));
         let status = match error.code {
+            _ if error.reason == Some(Reason::Locked) => StatusCode::SERVICE_UNAVAILABLE,
             Code::FailedPrecondition if elsewhere => StatusCode::SERVICE_UNAVAILABLE,
             Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
             Code::NotFound => StatusCode::NOT_FOUND,

@@ -2,6 +2,7 @@
 
 use crate::Failure;
 use crate::timestamp::parse_timestamp;
+use rswarm_control::model::{STACK_LABEL, local_name};
 use rswarm_formats::docker::container::NameFilter;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
@@ -55,6 +56,17 @@ impl Filters {
     /// Whether the labels match every value of the filter, each of which is `KEY` or `KEY=VALUE`.
     pub(crate) fn labels(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         self.values(name).iter().all(|wanted| has_label(labels, wanted))
+    }
+
+    /// Whether the object with this name has all labels of the `label` filter. The stack `app` of the namespace `shop`
+    /// matches only as `shop/app`: otherwise `docker stack rm app` would remove that stack in every namespace.
+    pub(crate) fn object_labels(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
+        self.values("label").iter().all(|wanted| match (wanted.split_once('='), name.split_once('/')) {
+            (Some((STACK_LABEL, stack)), Some((namespace, _))) => labels
+                .get(STACK_LABEL)
+                .is_some_and(|own| stack.split_once('/') == Some((namespace, local_name(own)))),
+            _ => has_label(labels, wanted),
+        })
     }
 
     /// Whether an object may be pruned: it has all labels of `label`, and none of `label!`.

@@ -1,14 +1,14 @@
 //! The Docker Engine API, served on Unix sockets and on a TCP port for remote clients. It supports tools such as the
 //! Docker CLI, Traefik, Prometheus and Portainer.
 //!
-//! Each request is translated into calls to the daemon, and their responses into Docker's JSON. Long lists are read
-//! from the state of the daemon, which runs in this process. This crate has no policy of its own: the daemon does all
-//! authorization and validation.
+//! Each request is translated into calls to the daemon, and their responses into Docker's JSON. This crate has no
+//! policy of its own: the daemon does all authentication, authorization and validation.
 
 mod address;
 mod archive;
 mod build;
 mod call;
+mod clients;
 mod connections;
 mod containers;
 mod contents;
@@ -46,8 +46,6 @@ mod swarm;
 mod system;
 mod task_stream;
 mod tasks;
-#[cfg(test)]
-mod tests;
 mod timestamp;
 mod tls_port;
 mod unchanged;
@@ -55,22 +53,21 @@ mod upload;
 mod versions;
 mod volumes;
 
+pub use clients::{Authenticator, RemoteClients};
 pub use socket::{serve, serve_container};
 pub use tls_port::{TlsFiles, TlsPort};
 
 use call::Call;
 use failure::Failure;
 use filters::Filters;
-use futures_util::future::BoxFuture;
 use reply::Reply;
-use rswarm_client::Client;
-use rswarm_control::State;
+use rswarm_client::{Client, Connection};
 use rswarm_metrics::Metrics;
+use rswarm_proto::headers::FRONT_END;
 use rswarm_proto::v1 as pb;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
-use tokio::sync::{OnceCell, watch};
-use tonic::Status;
+use tokio::sync::watch;
 
 /// The newest and oldest supported API versions.
 const VERSION: &str = "1.52";
@@ -79,81 +76,65 @@ const VERSION_MIN: &str = "1.24";
 /// The author recorded in service histories. Docker clients do not identify their user.
 const AUTHOR: &str = "Docker API";
 
-/// Reads the in-process daemon's state, with the same freshness as its responses. Returns `None` on nodes that forward
-/// reads to a manager.
-pub type ReadState = Arc<dyn Fn() -> BoxFuture<'static, Result<Option<Arc<State>>, Status>> + Send + Sync>;
-
-/// The state that all requests share.
+/// Serves requests that have the same permissions and select the same namespace.
 pub(crate) struct Api {
-    /// The daemon's socket.
-    daemon: PathBuf,
-    client: OnceCell<Client>,
-    /// Set if the clients may see the whole state.
-    read_state: Option<ReadState>,
+    connection: Connection,
+    client: Client,
     /// The task whose container the clients run in, if any. Such clients can read cluster state even on a worker.
     pub(crate) own_task: Option<String>,
+    metrics: Metrics,
+    events: event_feed::EventFeed,
+    shared: Arc<SharedState>,
+}
+
+impl Api {
+    fn new(connection: Connection, own_task: Option<String>, shared: Arc<SharedState>) -> Self {
+        let connection = connection.with_header(FRONT_END, http::HeaderValue::from_static("docker"));
+        let client = if own_task.is_some() { connection.client(None) } else { connection.masked_client() };
+        let metrics = Metrics::with_client(client.clone());
+        Self { connection, client, own_task, metrics, events: event_feed::EventFeed::default(), shared }
+    }
+
+    /// An API with the permissions of the daemon's socket.
+    fn for_host(daemon: &Path) -> Self {
+        Self::new(Connection::lazy(daemon), None, SharedState::new(limits::SocketLimits::for_host()))
+    }
+
+    /// An API for the clients in a container, using a connection with the container's permissions.
+    fn for_container(task: String, connection: Connection) -> Self {
+        Self::new(connection, Some(task), SharedState::new(limits::SocketLimits::for_container()))
+    }
+
+    /// An API for the same clients, whose calls have other headers.
+    fn with_connection(&self, connection: Connection) -> Self {
+        Self::new(connection, self.own_task.clone(), self.shared.clone())
+    }
+
+    /// A daemon client. Its connection is shared, and is reestablished when the daemon restarts.
+    pub(crate) fn client(&self) -> Client {
+        self.client.clone()
+    }
+}
+
+/// The state that the connections of one socket, login or token share.
+struct SharedState {
     /// The exec instances that clients have created.
     execs: Arc<exec::ExecRegistry>,
     no_op_updates: unchanged::NoOpUpdates,
-    metrics: Metrics,
     limits: limits::SocketLimits,
-    events: event_feed::EventFeed,
     builds: Arc<build::Builds>,
     /// Never sends. Dropping it closes the connections of buildx.
     lifetime: watch::Sender<()>,
 }
 
-impl Api {
-    pub(crate) fn new(daemon: PathBuf) -> Self {
-        Self {
-            metrics: Metrics::new(daemon.clone()),
-            daemon,
-            client: OnceCell::new(),
-            read_state: None,
-            own_task: None,
-            execs: Arc::default(),
-            no_op_updates: unchanged::NoOpUpdates::default(),
-            limits: limits::SocketLimits::for_host(),
-            events: event_feed::EventFeed::default(),
-            builds: Arc::default(),
-            lifetime: watch::Sender::default(),
-        }
+impl SharedState {
+    fn new(limits: limits::SocketLimits) -> Arc<Self> {
+        let (execs, no_op_updates, builds, lifetime) = Default::default();
+        Arc::new(Self { execs, no_op_updates, limits, builds, lifetime })
     }
 
-    /// Makes the API serve long lists directly from the in-process state.
-    pub(crate) fn with_state(self, read: ReadState) -> Self {
-        Self { read_state: Some(read), ..self }
-    }
-
-    /// An API for the clients in a container, using a client with the container's permissions.
-    pub(crate) fn for_container(task: String, client: Client) -> Self {
-        let metrics = Metrics::with_client(client.clone());
-        let client = OnceCell::new_with(Some(client));
-        Self {
-            metrics,
-            daemon: PathBuf::new(),
-            client,
-            read_state: None,
-            own_task: Some(task),
-            execs: Arc::default(),
-            no_op_updates: unchanged::NoOpUpdates::default(),
-            limits: limits::SocketLimits::for_container(),
-            events: event_feed::EventFeed::default(),
-            builds: Arc::default(),
-            lifetime: watch::Sender::default(),
-        }
-    }
-
-    /// A daemon client. Its connection is shared, and is reestablished when the daemon restarts.
-    pub(crate) async fn client(&self) -> Result<Client, Failure> {
-        Ok(self.client.get_or_try_init(|| rswarm_client::connect_or_masked(&self.daemon)).await?.clone())
-    }
-
-    /// The in-process cluster state. If `None`, the caller must query the daemon over gRPC.
-    pub(crate) async fn state(&self) -> Result<Option<Arc<State>>, Failure> {
-        match &self.read_state {
-            Some(read) => Ok(read().await?),
-            None => Ok(None),
-        }
+    /// Whether a connection uses the state, including one that was upgraded for a terminal or a build.
+    fn is_in_use(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) > 1 || Arc::strong_count(&self.execs) > 1 || !self.lifetime.is_closed()
     }
 }

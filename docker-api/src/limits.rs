@@ -22,7 +22,7 @@ pub(crate) struct SocketLimits {
 }
 
 impl SocketLimits {
-    /// The limits for host clients or remote clients.
+    /// The limits for the host's socket, or for `docker-addr`.
     pub(crate) fn for_host() -> Self {
         Self {
             connections: 1_024,
@@ -32,7 +32,7 @@ impl SocketLimits {
         }
     }
 
-    /// The limits for the clients in a container.
+    /// The limits for the clients in a container, or for one login or token.
     pub(crate) fn for_container() -> Self {
         Self {
             connections: 256,

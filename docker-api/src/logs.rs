@@ -35,7 +35,7 @@ pub(crate) async fn read(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         stderr,
     };
     let (with_times, with_details) = (call.query_flag("timestamps"), call.query_flag("details"));
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let task = if of_service {
         let service = services::find(&mut client, &name).await?;
         request.of = service.id.to_string();

@@ -4,25 +4,20 @@ use crate::containers::Containers;
 use crate::{Api, Call, Failure, Filters, Reply, pb};
 use http::StatusCode;
 use rswarm_client::{Client, decode_one, lists};
+use rswarm_control::NetworkId;
 use rswarm_control::admission::DEFAULT_NETWORK;
-use rswarm_control::model::{HOST_NETWORK, Network, PublishedPort, Service, Task};
-use rswarm_control::{NetworkId, State};
+use rswarm_control::model::{HOST_NETWORK, Network, PublishedPort, Service, Task, local_name};
 use rswarm_formats::docker::network::network_struct;
 use rswarm_formats::docker::value::{Struct, Value};
 use rswarm_formats::docker::{get_ignoring_case, read};
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use tonic::Code;
 
 /// How long removing a network waits for its last tasks to stop, and the interval between attempts.
 const TASK_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-
-/// All networks in the in-process cluster state.
-pub(crate) fn all_networks(state: &State) -> BTreeMap<NetworkId, Network> {
-    state.networks().map(|network| (network.id, Network::clone(network))).collect()
-}
 
 /// Finds a network by ID, name or ID prefix.
 pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Network, Failure> {
@@ -34,7 +29,7 @@ pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Network, Fai
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let known = ["dangling", "driver", "id", "label", "name", "scope", "type"];
     let filters = Filters::read(call.query("filters"), &known)?;
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let networks = lists::networks(&mut client).await?;
     let (names, dangling) = (filters.names()?, filters.parse_bool("dangling")?);
     filters.check("type", &["builtin", "custom"])?;
@@ -49,7 +44,7 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let (name, is_verbose) = (call.path[1].clone(), call.query_flag("verbose"));
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let network = match find(&mut client, &name).await {
         Err(failure) if failure.status == StatusCode::NOT_FOUND && name == HOST_NETWORK => {
             return Ok(Reply::value(&host_network().into()));
@@ -76,7 +71,7 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
         return crate::containers::reject_standalone();
     }
     let request = pb::CreateNetworkRequest::from(&spec);
-    let created = api.client().await?.control.create_network(request).await?.into_inner();
+    let created = api.client().control.create_network(request).await?.into_inner();
     let warning = notes.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
     Ok(Reply::json(&json!({ "Id": created.id, "Warning": warning })).status(StatusCode::CREATED))
 }
@@ -84,7 +79,7 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 /// Removes a network once its last tasks have stopped: `docker stack rm` removes services first, but does not wait for
 /// their tasks.
 pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let network = find(&mut client, &call.path[1]).await?;
     let until = Instant::now() + TASK_STOP_TIMEOUT;
     loop {
@@ -104,17 +99,19 @@ pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 async fn is_still_needed(client: &mut Client, network: &Network) -> Result<bool, Failure> {
     let services = lists::services(client).await?;
     let is_joined = services.iter().any(|service| service.spec.task.networks.contains(&network.id));
-    Ok(is_joined || network.name == DEFAULT_NETWORK)
+    Ok(is_joined || local_name(&network.name) == DEFAULT_NETWORK)
 }
 
 pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["label", "label!", "until"])?;
     let until_ms = filters.until_ms()?;
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let (networks, used) = (lists::networks(&mut client).await?, networks_in_use(&mut client).await?);
     let mut removed = Vec::new();
     for network in networks.into_values() {
-        let is_unused = network.name != DEFAULT_NETWORK && !used.contains(&network.id);
+        // A name with a prefix is that of another namespace's network.
+        let is_unused =
+            network.name != DEFAULT_NETWORK && !network.name.contains('/') && !used.contains(&network.id);
         let is_old = until_ms.is_none_or(|until_ms| network.meta.created_at.0 < until_ms);
         if !is_unused || !is_old || !filters.selects_for_pruning(&network.labels) {
             continue;
@@ -148,12 +145,12 @@ async fn networks_in_use(client: &mut Client) -> Result<BTreeSet<NetworkId>, Fai
 }
 
 fn passes_filters(filters: &Filters, network: &Network) -> bool {
-    let kind = if network.name == DEFAULT_NETWORK { "builtin" } else { "custom" };
+    let kind = if local_name(&network.name) == DEFAULT_NETWORK { "builtin" } else { "custom" };
     filters.passes("id", |id| network.id.to_string().contains(id))
         && filters.passes("driver", |driver| driver == "overlay")
         && filters.passes("scope", |scope| scope == "swarm")
         && filters.passes("type", |wanted| wanted == kind)
-        && filters.labels("label", &network.labels)
+        && filters.object_labels(&network.name, &network.labels)
 }
 
 /// Renders a network with the extra keys that only API clients expect.
@@ -228,6 +225,8 @@ mod tests {
             isolated: false,
             declaration: None,
             ip_range: None,
+            offered_to: Default::default(),
+            shared_with: Default::default(),
         };
         let passes = |text: &str| {
             let known = ["name", "scope", "type", "driver", "label"];

@@ -24,7 +24,7 @@ struct Nodes {
 
 impl Nodes {
     async fn fetch(api: &Api) -> Result<Self, Failure> {
-        let mut client = api.client().await?;
+        let mut client = api.client();
         let root = client.control.get_cluster(pb::GetClusterRequest {}).await?.into_inner().ca_cert_pem;
         let mut rest = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
         let all = decode_all(std::mem::take(&mut rest.nodes))?;
@@ -69,14 +69,14 @@ pub(crate) async fn update(api: &Api, call: &mut Call, name: &str) -> Result<Rep
     let spec = call.read_json().await?;
     let nodes = Nodes::fetch(api).await?;
     let request = update_request(nodes.find(name)?, version, &spec)?;
-    api.client().await?.control.update_node(request).await?;
+    api.client().control.update_node(request).await?;
     Ok(Reply::empty(StatusCode::OK))
 }
 
 pub(crate) async fn remove(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let request =
         pb::RemoveNodeRequest { node: name.to_owned(), force: call.query_flag("force"), keep_volumes: false };
-    api.client().await?.control.remove_node(request).await?;
+    api.client().control.remove_node(request).await?;
     Ok(Reply::empty(StatusCode::OK))
 }
 

@@ -98,7 +98,7 @@ pub(crate) async fn dispatch(api: &Api, call: &mut Call) -> Result<Reply, Failur
         ("POST", ["swarm", "join"]) => swarm::join(api, call).await,
         ("POST", ["swarm", "leave"]) => swarm::leave(api, call).await,
         ("POST", ["swarm", "update"]) => swarm::update(api, call).await,
-        ("POST", ["swarm", "unlock"]) => swarm::unlock(),
+        ("POST", ["swarm", "unlock"]) => swarm::unlock(api, call).await,
         ("DELETE", ["containers", name]) => containers::remove(api, name).await,
         ("POST" | "DELETE", ["containers", ..]) => containers::reject_standalone(),
         _ => Err(unknown_route_error(call)),

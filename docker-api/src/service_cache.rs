@@ -1,15 +1,15 @@
 //! Caches the JSON of services between requests: Traefik, Portainer and Prometheus list all services every few
 //! seconds, and few change in between.
 //!
-//! The cache key covers every input of the JSON, either directly or through the service's version. Entries therefore
-//! need no invalidation, and clients with different views of a service get separate entries.
+//! The cache key covers every input of the JSON. Entries therefore need no invalidation, and clients with different
+//! views of a service get separate entries.
 
 use rswarm_control::NetworkId;
-use rswarm_control::model::{Meta, Network, Service};
+use rswarm_control::model::Network;
 use rswarm_proto::convert::service_bytes;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, Hash, RandomState};
+use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 /// The maximum bytes of JSON cached in each of the two generations.
@@ -53,18 +53,8 @@ impl ServiceCache {
 
     /// The cache key of a service in a response. Its JSON contains the status, if there is one.
     pub(crate) fn key(&self, service: &pb::Service, status: Option<&pb::ServiceStatus>) -> Key {
-        self.cache_key(service.id.clone(), status, service_bytes(service))
-    }
-
-    /// Like [`ServiceCache::key`], for a service in the in-process state, where every change increments its version.
-    pub(crate) fn key_in_state(&self, service: &Service, status: Option<&pb::ServiceStatus>) -> Key {
-        let Meta { version, updated_at, .. } = service.meta;
-        self.cache_key(service.id.to_string(), status, ("in state", version, updated_at.0))
-    }
-
-    fn cache_key(&self, id: String, status: Option<&pb::ServiceStatus>, rendered: impl Hash) -> Key {
         let status = status.map(|status| (status.running, status.desired, status.completed, status.total));
-        (id, self.cache.hasher.hash_one((self.networks, status, rendered)))
+        (service.id.clone(), self.cache.hasher.hash_one((self.networks, status, service_bytes(service))))
     }
 
     /// The JSON of a service, if it is cached.

@@ -1,13 +1,13 @@
 //! The `/services` endpoints.
 
 use crate::service_cache::ServiceCache;
-use crate::{AUTHOR, Api, Call, Failure, Filters, Reply, networks, pb, registry_auth, versions};
+use crate::{AUTHOR, Api, Call, Failure, Filters, Reply, pb, registry_auth, versions};
 use http::StatusCode;
 use http::header::USER_AGENT;
 use rswarm_client::{Client, decode_one, lists};
+use rswarm_control::NetworkId;
 use rswarm_control::admission::{DEFAULT_NETWORK, NetworkRef, Rejection, apply_job_defaults, generate_name};
-use rswarm_control::model::{Network, Service, ServiceSpec};
-use rswarm_control::{NetworkId, State, convergence};
+use rswarm_control::model::{Network, Service, ServiceSpec, local_name, namespace_of, qualify};
 use rswarm_formats::docker::network::address;
 use rswarm_formats::docker::read::{self, AbsentKeys};
 use rswarm_formats::docker::spelling::{self, ClientView};
@@ -21,10 +21,7 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["id", "label", "mode", "name", "runtime"])?;
     filters.check("mode", &["replicated", "global", "replicated-job", "global-job"])?;
     let with_status = call.query_flag("status");
-    if let Some(state) = api.state().await? {
-        return Ok(Reply::list(render_from_state(&state, &filters, with_status).into_iter()));
-    }
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let request = pb::ListServicesRequest { previous_max: Some(1), ..Default::default() };
     let mut control = client.control.clone();
     let (response, networks) = tokio::join!(control.list_services(request), lists::networks(&mut client));
@@ -32,20 +29,6 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let all = services.into_iter().zip(statuses);
     let all = all.map(|(service, status)| (service, with_status.then_some(status)));
     Ok(Reply::list(render_from_response(all, &filters, &networks)?.into_iter()))
-}
-
-/// Renders the matching services from the in-process state, with their statuses if requested.
-fn render_from_state(state: &State, filters: &Filters, with_status: bool) -> Vec<Value> {
-    let networks = networks::all_networks(state);
-    let cache = ServiceCache::for_networks(&networks);
-    let passing = state.services().filter(|service| passes_filters(filters, service));
-    let rendered = passing.map(|service| {
-        let status = with_status.then(|| pb::ServiceStatus::from(convergence::task_counts(state, service)));
-        let key = cache.key_in_state(service, status.as_ref());
-        let json = cache.get(&key);
-        json.unwrap_or_else(|| cache.add(key, serialize_service(service, status.as_ref(), &networks)))
-    });
-    rendered.map(|json| Struct::from_json("Service", json).into()).collect()
 }
 
 /// Renders the matching services from a daemon response, with their statuses if requested.
@@ -66,7 +49,9 @@ fn render_from_response(
                 if !passes_filters(filters, &service) {
                     continue;
                 }
-                cache.add(key, serialize_service(&service, status.as_ref(), networks))
+                cache
+                    .get(&key)
+                    .unwrap_or_else(|| cache.add(key, serialize_service(&service, status.as_ref(), networks)))
             }
         };
         list.push(Struct::from_json("Service", json).into());
@@ -95,16 +80,16 @@ pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure
         with_legacy_networks: call.version < (1, 44),
         default_network: None,
     };
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let mut service = find(&mut client, &name).await?;
-    api.no_op_updates.fill_previous_spec(&mut service);
+    api.shared.no_op_updates.fill_previous_spec(&mut service);
     let networks = lists::networks(&mut client).await?;
     Ok(Reply::value(&render_service(&service, &networks, view).into()))
 }
 
 pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let credentials = registry_auth::read(&call.headers)?;
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let (spec, warnings) = parse_submitted_spec(&mut client, call, None).await?;
     // The managers need the credentials to resolve the image.
     registry_auth::store(&mut client, credentials, &spec).await?;
@@ -127,7 +112,7 @@ fn escape_all(warnings: &[String]) -> Vec<String> {
 pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let (name, version, rollback) =
         (call.path[1].clone(), versions::read(call)?, call.query("rollback").to_owned());
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let before = find(&mut client, &name).await?;
     let warnings: Vec<String> = match rollback.as_str() {
         "" | "none" => {
@@ -143,7 +128,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
                 abandon_data: false,
             };
             let updated = client.control.update_service(request).await?.into_inner();
-            api.no_op_updates.record_update(&before);
+            api.shared.no_op_updates.record_update(&before);
             [warnings, updated.warnings].concat()
         }
         "previous" => roll_back(&mut client, &before, version).await?,
@@ -154,7 +139,7 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
 
 pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let request = pb::RemoveServiceRequest { service: call.path[1].clone(), stop_grace_ns: None };
-    api.client().await?.control.remove_service(request).await?;
+    api.client().control.remove_service(request).await?;
     Ok(Reply::empty(StatusCode::OK))
 }
 
@@ -190,7 +175,12 @@ async fn parse_submitted_spec(
     let mut warnings: Vec<String> = notes.iter().map(ToString::to_string).collect();
     // Resolve network names first, because the stored form of the client's JSON refers to networks by ID.
     let networks = if draft.networks.is_empty() { BTreeMap::new() } else { lists::networks(client).await? };
-    let find = |name: &str| NetworkRef::find(networks.values(), name);
+    // Without a scope, the names in the spec of `shop/web` are relative to `shop`.
+    let namespace = namespace_of(&draft.spec.name).to_owned();
+    let find = |name: &str| {
+        NetworkRef::find(networks.values(), &qualify(&namespace, name))
+            .or_else(|_| NetworkRef::find(networks.values(), name))
+    };
     let mut spec = draft.resolve_networks(find).map_err(|rejection| match rejection {
         Rejection::NotFound(_) => Failure::new(StatusCode::NOT_FOUND, rejection.to_string()),
         _ => Failure::invalid(rejection.to_string()),
@@ -210,7 +200,7 @@ async fn parse_submitted_spec(
         && let Some(before) = before.filter(|it| it.spelling.as_ref().is_some_and(|it| it.omits_networks))
         && let ([default], false) = (&before.task.networks[..], spec.task.networks.is_empty())
         && !spec.task.networks.contains(default)
-        && networks.get(default).is_some_and(|network| network.name == DEFAULT_NETWORK)
+        && networks.get(default).is_some_and(|network| local_name(&network.name) == DEFAULT_NETWORK)
     {
         Arc::make_mut(&mut spec.task).networks.insert(0, *default);
         warnings.push(
@@ -226,7 +216,7 @@ fn passes_filters(filters: &Filters, service: &Service) -> bool {
         && filters.passes("name", |name| spec.name.starts_with(name))
         && filters.passes("mode", |mode| spec.mode.name() == mode)
         && filters.passes("runtime", |runtime| runtime == "container")
-        && filters.labels("label", &spec.labels)
+        && filters.object_labels(&spec.name, &spec.labels)
 }
 
 fn render_service(service: &Service, networks: &BTreeMap<NetworkId, Network>, view: ClientView) -> Struct {
@@ -237,7 +227,7 @@ fn render_service(service: &Service, networks: &BTreeMap<NetworkId, Network>, vi
         .iter()
         .chain(service.previous.last().into_iter().flat_map(|it| &it.spec.task.networks));
     let default_network =
-        joined.find(|id| networks.get(id).is_some_and(|it| it.name == DEFAULT_NETWORK)).copied();
+        joined.find(|id| networks.get(id).is_some_and(|it| local_name(&it.name) == DEFAULT_NETWORK)).copied();
     spelling::render_service(service, ClientView { default_network, ..view }, |network, at| {
         address(at, networks.get(&network))
     })
@@ -255,7 +245,7 @@ fn task_counts(status: &pb::ServiceStatus) -> Value {
 mod tests {
     use super::*;
     use rswarm_control::model::{ContainerSpec, Endpoint, Meta};
-    use rswarm_control::{ServiceId, Snapshot, Timestamp};
+    use rswarm_control::{ServiceId, Timestamp};
 
     fn service() -> Service {
         Service {
@@ -297,25 +287,6 @@ mod tests {
                 let list = render_from_response(services, &filters, &networks).expect("it is valid");
                 assert_eq!(Value::List(list).to_json(), alone);
             }
-        }
-    }
-
-    #[test]
-    fn a_service_rendered_from_state_matches_a_direct_render_after_each_change() {
-        let filters = Filters::default();
-        for version in 0..3 {
-            let mut service = service();
-            (service.meta.version, service.author) = (version, format!("author {version}"));
-            let alone =
-                Value::List(vec![render_service(&service, &BTreeMap::new(), ClientView::default()).into()])
-                    .to_json();
-            let state = State::restore(Snapshot { services: vec![Arc::new(service)], ..Default::default() });
-            for _ in 0..2 {
-                assert_eq!(Value::List(render_from_state(&state, &filters, false)).to_json(), alone);
-            }
-            let counted = Value::List(render_from_state(&state, &filters, true)).to_json();
-            let counts = r#""ServiceStatus":{"RunningTasks":0,"DesiredTasks":1,"#;
-            assert!(counted.contains(counts), "{counted}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The Unix sockets for clients on the host and in its containers.
 
+use crate::Api;
 use crate::connections::{Connections, pause};
-use crate::{Api, ReadState};
 use anyhow::{Context, Result, bail};
 use futures_util::future::BoxFuture;
 use std::io;
@@ -9,15 +9,14 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tokio::net::{UnixListener, UnixStream};
 
-/// Serves the API on `socket`, backed by the daemon at `daemon`, until the future is dropped. `state` reads the
-/// state of that daemon.
+/// Serves the API on `socket`, backed by the daemon at `daemon`, until the future is dropped.
 ///
 /// # Errors
 /// If the socket cannot be created, or another process is listening on it.
-pub async fn serve(socket: &Path, daemon: PathBuf, state: ReadState) -> Result<()> {
+pub async fn serve(socket: &Path, daemon: PathBuf) -> Result<()> {
     let listener = listen(socket).await?;
     let _file = SocketFile { path: socket.to_owned(), identity: file_identity(socket) };
-    accept(listener, Api::new(daemon).with_state(state)).await
+    accept(listener, Api::for_host(&daemon)).await
 }
 
 /// Removes the socket file on drop, unless another process has replaced it.
@@ -51,7 +50,8 @@ pub async fn serve_container(
 ) -> Result<()> {
     listener.set_nonblocking(true).context("cannot use the container's socket")?;
     let listener = UnixListener::from_std(listener).context("cannot use the container's socket")?;
-    accept(listener, Api::for_container(task, rswarm_client::with_connector(connect))).await
+    accept(listener, Api::for_container(task, rswarm_client::Connection::with_connector(Box::new(connect))))
+        .await
 }
 
 /// Serves all connections. Dropping the future closes them.
@@ -67,7 +67,7 @@ async fn accept_all(listener: UnixListener, api: Api) -> Result<()> {
     loop {
         let permit = connections.permit().await?;
         match listener.accept().await {
-            Ok((stream, _)) => connections.serve_connection(permit, std::future::ready(Some(stream))),
+            Ok((stream, _)) => connections.serve_connection(permit, None, std::future::ready(Some(stream))),
             Err(error) => pause(&error).await,
         }
     }

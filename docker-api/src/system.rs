@@ -27,12 +27,13 @@ const KERNEL_FEATURES: [(&str, &str); 9] = [
 ];
 
 pub(crate) async fn ping(api: &Api) -> Result<Reply, Failure> {
-    let status = api.client().await?.brief_status().await?;
+    let status = api.client().brief_status().await?;
     let swarm = match (status.state(), status.role()) {
         // Clients in a container can read cluster state on any node.
         (Membership::Active, role) if role == pb::Role::Manager || api.own_task.is_some() => "active/manager",
         (Membership::Active, _) => "active/worker",
         (Membership::Pending, _) => "pending",
+        (Membership::Error, _) if status.locked => "locked",
         (Membership::Error, _) => "error",
         (Membership::Inactive | Membership::Unspecified, _) => "inactive",
     };
@@ -40,7 +41,7 @@ pub(crate) async fn ping(api: &Api) -> Result<Reply, Failure> {
 }
 
 pub(crate) async fn version(api: &Api) -> Result<Reply, Failure> {
-    let status = api.client().await?.brief_status().await?;
+    let status = api.client().brief_status().await?;
     Ok(Reply::json(&json!({
         "Platform": { "Name": "rswarm" },
         "Version": status.version,
@@ -69,7 +70,7 @@ pub(crate) async fn version(api: &Api) -> Result<Reply, Failure> {
 }
 
 pub(crate) async fn info(api: &Api) -> Result<Reply, Failure> {
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let status = client.brief_status().await?;
     let containers = Containers::fetch(&mut client).await?.all;
     let count = |state: State| containers.iter().filter(|one| one.state.state() == state).count();
@@ -128,6 +129,7 @@ async fn swarm_info(api: &Api, client: &mut Client, status: &pb::StatusResponse)
     let state = match status.state() {
         Membership::Active => "active",
         Membership::Pending => "pending",
+        Membership::Error if status.locked => "locked",
         Membership::Error => "error",
         Membership::Inactive | Membership::Unspecified => "inactive",
     };
@@ -170,7 +172,7 @@ pub(crate) async fn auth(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         username: text("username"),
         password: text("password"),
     };
-    let checked = api.client().await?.local.login(request).await.map_err(Failure::from);
+    let checked = api.client().local.login(request).await.map_err(Failure::from);
     checked.map_err(|failure| match failure.status {
         StatusCode::BAD_REQUEST => Failure::new(StatusCode::UNAUTHORIZED, failure.message),
         _ => failure,

@@ -48,7 +48,11 @@ impl TaskStream {
         kind: Kind,
         tty: bool,
     ) -> Result<Self, Failure> {
-        let permits = if matches!(kind, Kind::Copy(_)) { &api.limits.copies } else { &api.limits.streams };
+        let permits = if matches!(kind, Kind::Copy(_)) {
+            &api.shared.limits.copies
+        } else {
+            &api.shared.limits.streams
+        };
         let permit = permits.try_acquire().ok_or_else(|| {
             let message = "too many exec, attach or copy sessions on this node; try again later";
             Failure::new(StatusCode::SERVICE_UNAVAILABLE, message)

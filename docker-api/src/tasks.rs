@@ -1,11 +1,10 @@
 //! The `/tasks` endpoints.
 
-use crate::{Api, Call, Failure, Filters, Reply, networks, pb};
+use crate::{Api, Call, Failure, Filters, Reply, pb};
 use http::StatusCode;
 use rswarm_client::{Client, decode_one, lists};
-use rswarm_control::admission::{Rejection, TaskSelection};
 use rswarm_control::model::{Desired, Network, Node, Observed, Service, Slot, Task};
-use rswarm_control::{NetworkId, NodeId, ServiceId, State, convergence};
+use rswarm_control::{NetworkId, NodeId, ServiceId, convergence};
 use rswarm_formats::docker::task::{desired_state, render_task};
 use rswarm_formats::docker::task_list::TaskList;
 use rswarm_formats::docker::value::Value;
@@ -40,12 +39,7 @@ const STATES: [&str; 15] = [
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
     filters.check("desired-state", &STATES)?;
-    let state = api.state().await?;
-    let found = match state.and_then(|state| TaskListing::from_state(&state, &filters).ok()) {
-        Some(found) => found,
-        // The daemon reports the error if there is no such service or node.
-        None => TaskListing::fetch(api, &filters).await?,
-    };
+    let found = TaskListing::fetch(api, &filters).await?;
     Ok(Reply::list(found.render(filters)))
 }
 
@@ -59,19 +53,8 @@ struct TaskListing {
 }
 
 impl TaskListing {
-    fn from_state(state: &State, filters: &Filters) -> Result<Self, Rejection> {
-        let requested = TaskSelection::find(state, filters.values("service"), filters.values("node"), &[])?;
-        Ok(Self {
-            // Only the pointers are copied.
-            tasks: requested.select_from(state).cloned().collect(),
-            services: state.services().map(|service| (service.id, service.clone())).collect(),
-            nodes: state.nodes().map(|node| (node.id, node.clone())).collect(),
-            networks: networks::all_networks(state),
-        })
-    }
-
     async fn fetch(api: &Api, filters: &Filters) -> Result<Self, Failure> {
-        let mut client = api.client().await?;
+        let mut client = api.client();
         let (services, nodes) = (filters.values("service"), filters.values("node"));
         let is_progress = !filters.values(UP_TO_DATE).is_empty();
         // Send the requests concurrently, so that the daemon writes one response while another is read.
@@ -113,7 +96,7 @@ impl TaskListing {
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let name = call.path[1].clone();
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let found = find(&mut client, &name).await?;
     let owner = match client.services(&[found.service.to_string()]).await {
         // A task may outlive its service.
@@ -166,8 +149,8 @@ fn adapt_job_task(mut json: Value, task: &Task, owner: Option<&Service>) -> Valu
 fn passes_filters(filters: &Filters, task: &Task, owner: Option<&Service>, task_node: Option<&Node>) -> bool {
     // Stacks label both services and containers, and clients list a stack's tasks after its services are removed.
     let labels = match (owner, task.spec.containers.first()) {
-        (Some(service), _) => filters.labels("label", &service.spec.labels),
-        (None, Some(container)) => filters.labels("label", &container.labels),
+        (Some(service), _) => filters.object_labels(&task.service_name, &service.spec.labels),
+        (None, Some(container)) => filters.object_labels(&task.service_name, &container.labels),
         (None, None) => filters.values("label").is_empty(),
     };
     labels
@@ -205,7 +188,7 @@ mod tests {
     use rswarm_control::model::{
         ContainerSpec, Endpoint, Meta, NodeStatus, ResourceClaims, ServiceSpec, TaskSpec, TaskStatus,
     };
-    use rswarm_control::{Snapshot, TaskId, Timestamp};
+    use rswarm_control::{TaskId, Timestamp};
 
     fn task(container: ContainerSpec, desired: Desired) -> Task {
         Task {
@@ -252,20 +235,6 @@ mod tests {
             pending: None,
             rollout: Default::default(),
         }
-    }
-
-    #[test]
-    fn a_task_rendered_from_state_matches_a_direct_render() {
-        let running = Arc::new(task(ContainerSpec::new("nginx"), Desired::Running));
-        let state = State::restore(Snapshot { tasks: vec![running.clone()], ..Default::default() });
-        let listed = |filters: &str| {
-            let filters = Filters::read(filters, &FILTERS).expect("a filter");
-            let found = TaskListing::from_state(&state, &filters).expect("it names nothing");
-            Value::List(found.render(filters).collect()).to_json()
-        };
-        let alone = super::render_task(&running, None, &BTreeMap::new());
-        assert_eq!(listed(""), Value::List(vec![alone]).to_json());
-        assert_eq!(listed(r#"{"desired-state":["shutdown"]}"#), "[]");
     }
 
     #[test]

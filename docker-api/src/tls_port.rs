@@ -1,8 +1,8 @@
 //! The TCP port for remote clients, secured with mutual TLS. There is no authorization: every client with a valid
 //! certificate has full access.
 
+use crate::Api;
 use crate::connections::{Connections, pause};
-use crate::{Api, ReadState};
 use anyhow::{Context, Result};
 use futures_util::future::LocalBoxFuture;
 use rustls::crypto::ring;
@@ -111,14 +111,13 @@ impl TlsPort {
         Ok(Self { addr, files, versions, config, check: None })
     }
 
-    /// Serves the API, backed by the daemon at `daemon`, until the future is dropped. `state` reads the
-    /// state of that daemon.
+    /// Serves the API, backed by the daemon at `daemon`, until the future is dropped.
     ///
     /// # Errors
     /// None at present: failed connections do not stop the server.
-    pub fn serve(self, daemon: PathBuf, state: ReadState) -> LocalBoxFuture<'static, Result<()>> {
+    pub fn serve(self, daemon: PathBuf) -> LocalBoxFuture<'static, Result<()>> {
         // The future is boxed, so that it is compiled here and not in the crate that awaits it.
-        Box::pin(self.accept(Api::new(daemon).with_state(state)))
+        Box::pin(self.accept(Api::for_host(&daemon)))
     }
 
     async fn accept(mut self, api: Api) -> Result<()> {
@@ -129,7 +128,7 @@ impl TlsPort {
             match listener.accept().await {
                 Ok((stream, addr)) => {
                     let acceptor = TlsAcceptor::from(self.current_config().await);
-                    connections.serve_connection(permit, handshake(acceptor, stream, addr));
+                    connections.serve_connection(permit, Some(addr.ip()), handshake(acceptor, stream, addr));
                 }
                 Err(error) => pause(&error).await,
             }

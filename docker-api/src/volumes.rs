@@ -11,13 +11,13 @@ use tonic::Code;
 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["dangling", "driver", "label", "name"])?;
-    let all = list_all(&mut api.client().await?).await?;
+    let all = list_all(&mut api.client()).await?;
     let (names, dangling) = (filters.names()?, filters.parse_bool("dangling")?);
     let passing = all.iter().filter(|volume| {
         dangling.is_none_or(|dangling| dangling == volume.users.is_empty())
             && filters.passes("driver", |driver| driver == "local")
             && names.matches(&volume.name)
-            && filters.labels("label", &volume.labels)
+            && filters.object_labels(&volume.name, &volume.labels)
     });
     let list = Struct::new("VolumeList")
         .with("Volumes", passing.map(render).collect::<Vec<_>>())
@@ -27,20 +27,20 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let name = &call.path[1];
-    let all = list_all(&mut api.client().await?).await?;
+    let all = list_all(&mut api.client()).await?;
     let found = all.iter().find(|volume| volume.name == *name).ok_or_else(|| not_found_error(name))?;
     Ok(Reply::value(&render(found).into()))
 }
 
 pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let request = request(&call.read_json().await?)?;
-    let created = api.client().await?.local.create_volume(request).await?.into_inner();
+    let created = api.client().local.create_volume(request).await?.into_inner();
     Ok(Reply::value(&render(&created).into()).status(StatusCode::CREATED))
 }
 
 pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let (name, force) = (call.path[1].clone(), call.query_flag("force"));
-    let mut client = api.client().await?;
+    let mut client = api.client();
     if !force && !list_all(&mut client).await?.iter().any(|volume| volume.name == name) {
         return Err(not_found_error(&name));
     }
@@ -57,7 +57,7 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
     let filters = Filters::read(call.query("filters"), &["all", "label", "label!"])?;
     // Before API 1.42, pruning included named volumes by default.
     let with_named = filters.parse_bool("all")?.unwrap_or_default() || call.version < (1, 42);
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let needed = match client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await {
         Ok(listed) => listed.into_inner().volumes,
         // The node is not in a cluster, or its managers are too old to support this call.
@@ -73,7 +73,9 @@ pub(crate) async fn prune(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
     };
     let (mut removed, mut reclaimed_bytes) = (Vec::new(), 0);
     for volume in list_all(&mut client).await? {
-        let is_needed = Upload::is_volume(&volume.name)
+        // A name with a prefix is that of another namespace's volume.
+        let is_needed = volume.name.contains('/')
+            || Upload::is_volume(&volume.name)
             || needed.iter().any(|listed| listed.name == volume.name && !listed.services.is_empty());
         let is_unwanted =
             volume.users.is_empty() && !is_needed && (with_named || is_generated_volume_name(&volume.name));

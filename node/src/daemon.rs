@@ -2,11 +2,12 @@
 
 use crate::memory;
 use anyhow::{Context as _, Result};
+use rswarm::api_listener::{DockerConnection, RemoteAccess};
 use rswarm::config::{Config, DockerPort, Flags, Otlp};
 use rswarm::idle_memory;
-use rswarm::own_state::OwnState;
 use rswarm::task_sockets::TaskSocket;
-use rswarm_docker_api::{ReadState, TlsFiles, TlsPort};
+use rswarm_control::model::Identity;
+use rswarm_docker_api::{Authenticator, RemoteClients, TlsFiles, TlsPort};
 use rswarm_metrics::OtlpEndpoint;
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -19,7 +20,7 @@ use tokio::sync::mpsc;
 /// How long a stopping daemon waits for its blocking work.
 const BLOCKING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// How many new container sockets may wait to be served.
+/// How many new container sockets or remote connections may wait to be served.
 const SOCKET_QUEUE_CAPACITY: usize = 64;
 
 /// Runs a node until it is asked to stop.
@@ -40,13 +41,12 @@ pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
             let metrics = serve_metrics(config.metrics_addr, daemon.clone());
             let exported = export(otlp, daemon.clone());
             let (sender, sockets) = mpsc::channel(SOCKET_QUEUE_CAPACITY);
-            let own = OwnState::default();
-            let read = own.clone();
-            let state: ReadState = Arc::new(move || read.read_linearizable());
+            let (remote_sender, remote) = mpsc::channel(SOCKET_QUEUE_CAPACITY);
             tokio::select! {
-                ended = rswarm::daemon::run(config, sender, own) => ended,
-                () = serve_docker_api(&docker, daemon.clone(), state.clone()) => unreachable!("never completes"),
-                () = serve_docker_api_tls(port, daemon, state) => unreachable!("never completes"),
+                ended = rswarm::daemon::run(config, sender, remote_sender) => ended,
+                () = serve_docker_api(&docker, daemon.clone()) => unreachable!("never completes"),
+                () = serve_docker_api_tls(port, daemon) => unreachable!("never completes"),
+                () = serve_docker_api_to_users(remote) => unreachable!("never completes"),
                 () = metrics => unreachable!("never completes"),
                 () = exported => unreachable!("never completes"),
                 () = serve_docker_api_in_containers(sockets) => unreachable!("never completes"),
@@ -68,8 +68,8 @@ pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
 }
 
 /// Serves the Docker API. The node keeps running if this fails.
-async fn serve_docker_api(socket: &Path, daemon: PathBuf, state: ReadState) {
-    if let Err(error) = rswarm_docker_api::serve(socket, daemon, state).await {
+async fn serve_docker_api(socket: &Path, daemon: PathBuf) {
+    if let Err(error) = rswarm_docker_api::serve(socket, daemon).await {
         tracing::warn!("cannot serve the Docker API: {error:#}");
     }
     std::future::pending().await
@@ -82,13 +82,34 @@ fn tls_port(config: &Config) -> Result<Option<TlsPort>> {
 }
 
 /// Serves the Docker API to remote clients.
-async fn serve_docker_api_tls(port: Option<TlsPort>, daemon: PathBuf, state: ReadState) {
+async fn serve_docker_api_tls(port: Option<TlsPort>, daemon: PathBuf) {
     if let Some(port) = port
-        && let Err(error) = port.serve(daemon, state).await
+        && let Err(error) = port.serve(daemon).await
     {
         tracing::warn!("cannot serve the Docker API over TLS: {error:#}");
     }
     std::future::pending().await
+}
+
+/// Serves the Docker API on the connections that the daemon accepts at `api-addr`.
+async fn serve_docker_api_to_users(mut connections: mpsc::Receiver<DockerConnection>) {
+    let clients = RemoteClients::default();
+    while let Some(DockerConnection { stream, access }) = connections.recv().await {
+        clients.serve(stream, Arc::new(DaemonAuthenticator(access)));
+    }
+    std::future::pending().await
+}
+
+struct DaemonAuthenticator(RemoteAccess);
+
+impl Authenticator for DaemonAuthenticator {
+    fn authenticate(&self, authorization: Option<&str>) -> Result<Identity, tonic::Status> {
+        self.0.authenticate(authorization)
+    }
+
+    fn connect(&self, identity: Identity) -> std::io::Result<tokio::net::UnixStream> {
+        self.0.connect(identity)
+    }
 }
 
 /// Serves the Docker API to containers, each on its own socket.

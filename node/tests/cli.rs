@@ -574,3 +574,11 @@ fn login_and_logout_report_their_outcome() {
     assert_prints(&fake, &["logout", "lan:5000"], "Removing login credentials for lan:5000\n");
     assert_prints(&fake, &["logout"], "Not logged in to docker.io\n");
 }
+
+#[test]
+fn a_write_in_a_namespace_never_reaches_a_daemon_that_would_ignore_the_namespace() {
+    let fake = Fake::start();
+    let text = transcript(&fake, &["update", "--task-history-limit", "3", "--namespace", "shop"]);
+    assert!(text.contains("too old for namespaces") && text.ends_with("exit 1\n"), "{text}");
+    assert_eq!(fake.take_cluster_update(), None);
+}

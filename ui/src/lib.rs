@@ -28,10 +28,8 @@ use serde::Serialize;
 use std::env;
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::process::Stdio;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::process::Command;
 
 /// The server exits after this time, so that forgotten sessions do not stay open forever.
 const SESSION_LIFETIME: Duration = Duration::from_secs(8 * 60 * 60);
@@ -68,8 +66,8 @@ impl Ui {
         if let Some(tunnel) = env::var("SSH_CONNECTION").ok().and_then(|ssh| ssh_tunnel_command(&ssh, port)) {
             writeln!(cx.err, "To open it from your local machine, run this there: {tunnel}")?;
         }
-        if !self.no_open && has_display() {
-            open(&address);
+        if !self.no_open {
+            rswarm_cli::browser::open(&address);
         }
         let ages = SharedResponseAge::default();
         let reader = cx.connect(Some(ages.clone())).await?;
@@ -89,25 +87,6 @@ fn ssh_tunnel_command(connection: &str, port: u16) -> Option<String> {
         "ssh -N -L {port}:127.0.0.1:{port} {}@{server}",
         env::var("USER").unwrap_or_else(|_| "root".into())
     ))
-}
-
-/// Whether a graphical browser can be launched. Browsers do not start as root.
-fn has_display() -> bool {
-    let is_set = |name: &str| env::var_os(name).is_some_and(|value| !value.is_empty());
-    let has_desktop = if cfg!(target_os = "macos") {
-        !is_set("SSH_CONNECTION")
-    } else {
-        is_set("DISPLAY") || is_set("WAYLAND_DISPLAY")
-    };
-    !nix::unistd::Uid::effective().is_root() && has_desktop
-}
-
-/// Starts a browser, if the machine has one. The address is printed in any case.
-fn open(address: &str) {
-    let mut browser = Command::new(if cfg!(target_os = "macos") { "open" } else { "xdg-open" });
-    browser.arg(address).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    // Tokio reaps a dropped child.
-    drop(browser.spawn());
 }
 
 /// Serializes a value as JSON. The web UI's types only have string keys, so this does not fail.

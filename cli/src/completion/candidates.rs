@@ -25,12 +25,15 @@ const DAEMON_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Candidates {
     /// Runs the command. Prints no names without a daemon or a leader.
-    pub async fn run(self, cx: &mut Context) -> Result<()> {
+    pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         let mut root = (cx.build_command)();
         root.build();
+        if let Some(namespace) = take_namespace(&mut self.words) {
+            cx.target.namespace = Some(namespace);
+        }
         // `cx` is the default daemon, whose names would be those of another cluster.
         let first = self.words.get(1).map(|word| word.to_string_lossy()).unwrap_or_default();
-        if ["-H", "--context", "context"].iter().any(|prefix| first.starts_with(prefix)) {
+        if ["-H", "--host", "--context", "context"].iter().any(|prefix| first.starts_with(prefix)) {
             return Ok(());
         }
         let mut args = expand_alias(&root, self.words);
@@ -47,6 +50,21 @@ impl Candidates {
         }
         Ok(())
     }
+}
+
+/// Removes `--namespace` and its value from the words before the one to complete, and returns the value.
+fn take_namespace(words: &mut Vec<OsString>) -> Option<String> {
+    let before: Vec<&str> =
+        words.split_last()?.1.iter().map(|word| word.to_str().unwrap_or_default()).collect();
+    let at = before.iter().position(|word| word.starts_with("--namespace"))?;
+    let (count, value) = match before[at..] {
+        ["--namespace", "=", ..] => (3, *before.get(at + 2)?),
+        ["--namespace", value, ..] => (2, value),
+        _ => (1, before[at].strip_prefix("--namespace=")?),
+    };
+    let value = value.trim_matches(['\'', '"']).to_owned();
+    words.drain(at..at + count);
+    Some(value)
 }
 
 /// Splits the last word if it is an option with a partial value, such as `--network=ba`. Returns the part before the
@@ -152,6 +170,19 @@ async fn find(cx: &Context, kinds: &str, names: &mut BTreeSet<String>) -> Result
         }
     }
     // These come last, because an older daemon rejects them.
+    if kinds == "NAMESPACE" {
+        let listed =
+            client.namespaces.list_namespaces(pb::ListNamespacesRequest::default()).await?.into_inner();
+        names.extend(listed.namespaces.into_iter().filter_map(|status| Some(status.namespace?.name)));
+    }
+    if kinds == "USER_NAME" {
+        let listed = client.accounts.list_users(pb::ListUsersRequest::default()).await?.into_inner();
+        names.extend(listed.users.into_iter().map(|user| user.name));
+    }
+    if kinds == "TOKEN_NAME" {
+        let listed = client.accounts.list_tokens(pb::ListTokensRequest {}).await?.into_inner();
+        names.extend(listed.tokens.into_iter().map(|token| token.name));
+    }
     if kinds.contains("CRON_JOB") {
         for job in client.cron_jobs().await? {
             let runs = job.history.into_iter().filter(|run| kinds.contains("RUN") && run.service.is_some());

@@ -105,6 +105,14 @@ impl LogReader<'_> {
         loop {
             match self.read(cx, true).await {
                 Err(error) if !error.is::<Error>() => return error,
+                // The grant excludes logs. Each retry would be audited, and the last read reports the error.
+                Err(error)
+                    if error
+                        .downcast_ref::<Error>()
+                        .is_some_and(|it| it.code == tonic::Code::PermissionDenied) =>
+                {
+                    std::future::pending().await
+                }
                 _ => sleep(POLL_INTERVAL).await,
             }
         }

@@ -31,21 +31,16 @@ pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Images", &["build", "builder", "commit", "image", "login", "logout"]),
+    ("Access", &["auth", "user", "role", "token", "namespace", "audit", "unlock", "unlock-key"]),
     ("Testing", &["lab", "drill", "sim", "bench"]),
     ("Machine", &["context", "daemon", "prepare-shutdown", "completion"]),
 ];
 
 /// Commands and usage examples. The empty command is `rswarm` itself.
 pub const EXAMPLES: &[(&str, &[&str])] = &[
-    (
-        "",
-        &[
-            "rswarm init",
-            "rswarm join-token worker",
-            "rswarm service create --name web --replicas 3 -p 8080:80 nginx",
-        ],
-    ),
+    ("", &["rswarm init", "rswarm service create --name web --replicas 3 -p 8080:80 nginx"]),
     ("attach", &["rswarm attach web.1"]),
+    ("auth login", &["rswarm auth login n1", "rswarm auth login n1 --oidc --ca-hash HASH"]),
     (
         "backup",
         &[
@@ -122,6 +117,7 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
     ("ps", &["rswarm ps", "rswarm ps -q --filter name=web"]),
     ("restart", &["rswarm restart web", "rswarm restart -p shop"]),
     ("restore", &["rswarm restore cluster.backup"]),
+    ("role grant", &["rswarm role grant editor --group dev --namespace shop"]),
     ("run", &["rswarm run -it alpine sh", "rswarm run -d --network backend redis"]),
     (
         "secret create",
@@ -159,9 +155,11 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
     ("stack logs", &["rswarm stack logs -f --tail 20 shop"]),
     ("stack rollback", &["rswarm stack rollback shop", "rswarm stack rollback --to 3 shop"]),
     ("stop", &["rswarm stop web.1", "rswarm stop -t 60 db.1"]),
+    ("token create", &["rswarm token create ci --role editor --namespace shop --expires 90d"]),
     ("ui", &["rswarm ui", "rswarm ui --port 8080 --no-open"]),
     ("up", &["rswarm up", "rswarm up --build", "rswarm up -f compose.yaml -f production.yaml -p shop"]),
-    ("update", &["rswarm update --task-history-limit 3"]),
+    ("update", &["rswarm update --task-history-limit 3", "rswarm update --api-addr :2378"]),
+    ("user add", &["rswarm user add ann --role viewer --namespace shop"]),
     ("volume backup ls", &["rswarm volume backup ls", "rswarm volume backup ls db"]),
     (
         "volume backup set",
@@ -221,7 +219,7 @@ fn top_level_help(root: &Command) -> String {
     let examples = format_examples(root, "").unwrap_or_default();
     format!(
         "{about}\n\n\
-         {header}Usage:{header:#} rswarm [OPTIONS] COMMAND\n\n\
+         {header}Usage:{header:#} rswarm [OPTIONS] COMMAND [--namespace NAME]\n\n\
          {groups}\n\
          {examples}\n\n\
          {header}Options:{header:#}\n  \

@@ -58,6 +58,8 @@ pub const ALIASES: &[(&str, &str)] = &[
     ("swarm join", "join"),
     ("swarm join-token", "join-token"),
     ("swarm leave", "leave"),
+    ("swarm unlock", "unlock"),
+    ("swarm unlock-key", "unlock-key"),
     ("swarm update", "update"),
     ("system events", "events"),
     ("system info", "status"),

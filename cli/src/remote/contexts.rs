@@ -1,5 +1,6 @@
 //! `rswarm context`: names for daemons, stored in a file of the current user.
 
+use super::credentials::Credentials;
 use super::{DaemonAddress, docker};
 use crate::output::{ListFormat, ListOptions, Struct, filter};
 use crate::{Context, Failure};
@@ -42,7 +43,7 @@ pub enum ContextCommand {
         /// Name of the context; `default` is this machine
         name: String,
     },
-    /// Remove contexts
+    /// Remove contexts and their credentials
     #[command(visible_alias = "remove")]
     Rm {
         /// Names of the contexts
@@ -56,15 +57,7 @@ impl ContextCommand {
     pub fn run(self, cx: &mut Context) -> Result<()> {
         match self {
             Self::Create { name, url } => {
-                docker::validate_name(&name)?;
-                ContextFile::update(|file| {
-                    let existing = file.hosts.entry(name.clone()).or_insert_with(|| url.to_string());
-                    anyhow::ensure!(
-                        *existing == url.to_string(),
-                        "context `{name}` already exists, for {existing}"
-                    );
-                    Ok(())
-                })?;
+                ContextFile::update(|file| file.add(&name, &url))?;
                 Ok(writeln!(cx.out, "{name}")?)
             }
             Self::Ls { options } => {
@@ -82,16 +75,15 @@ impl ContextCommand {
                 warn_if_overridden(cx)
             }
             Self::Use { name } => {
-                ContextFile::update(|file| {
-                    file.address(&name)?;
-                    file.current = Some(name.clone());
-                    Ok(())
-                })?;
+                ContextFile::update(|file| file.select(&name))?;
                 writeln!(cx.out, "{name}")?;
                 warn_if_overridden(cx)
             }
             Self::Rm { names } => {
-                ContextFile::update(|file| names.iter().try_for_each(|name| file.remove(name)))?;
+                ContextFile::update(|file| {
+                    names.iter().try_for_each(|name| file.remove(name))?;
+                    names.iter().try_for_each(|name| Credentials::remove(name))
+                })?;
                 Ok(writeln!(cx.out, "{}", names.join("\n"))?)
             }
             Self::Docker(command) => command.run(cx),
@@ -99,7 +91,7 @@ impl ContextCommand {
     }
 }
 
-fn warn_if_overridden(cx: &mut Context) -> Result<()> {
+pub(crate) fn warn_if_overridden(cx: &mut Context) -> Result<()> {
     let variable = ["RSWARM_SOCKET", "RSWARM_HOST", "RSWARM_CONTEXT"]
         .into_iter()
         .find(|name| std::env::var_os(name).is_some());
@@ -108,15 +100,15 @@ fn warn_if_overridden(cx: &mut Context) -> Result<()> {
 }
 
 /// The contents of `~/.config/rswarm/contexts.json`.
-#[derive(Default, Deserialize, Serialize)]
-pub(super) struct ContextFile {
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub(crate) struct ContextFile {
     current: Option<String>,
     /// The address of each context, by name.
     hosts: BTreeMap<String, String>,
 }
 
 impl ContextFile {
-    pub(super) fn load() -> Result<Self> {
+    pub(crate) fn load() -> Result<Self> {
         let path = directory().map(|directory| directory.join(FILE_NAME));
         let Some(path) = path.filter(|path| path.exists()) else { return Ok(Self::default()) };
         let unreadable = || format!("cannot read the contexts in {}", path.display());
@@ -137,6 +129,28 @@ impl ContextFile {
         }
     }
 
+    /// The names of the contexts with this address.
+    pub(crate) fn names_of(&self, address: &DaemonAddress) -> Vec<String> {
+        let url = address.to_string();
+        self.hosts.iter().filter(|(_, host)| **host == url).map(|(name, _)| name.clone()).collect()
+    }
+
+    pub(crate) fn add(&mut self, name: &str, address: &DaemonAddress) -> Result<()> {
+        docker::validate_name(name)?;
+        let existing = self.hosts.entry(name.to_owned()).or_insert_with(|| address.to_string());
+        anyhow::ensure!(
+            *existing == address.to_string(),
+            "context `{name}` already exists, for {existing}; remove it, or choose another name"
+        );
+        Ok(())
+    }
+
+    pub(crate) fn select(&mut self, name: &str) -> Result<()> {
+        self.address(name)?;
+        self.current = Some(name.to_owned());
+        Ok(())
+    }
+
     fn remove(&mut self, name: &str) -> Result<()> {
         anyhow::ensure!(name != DEFAULT, "the default context cannot be removed");
         if name == self.current() {
@@ -147,8 +161,8 @@ impl ContextFile {
     }
 
     /// Changes the file atomically, under a lock on its directory.
-    fn update(change: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
-        let directory = directory().context("neither XDG_CONFIG_HOME nor HOME is set")?;
+    pub(crate) fn update(change: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
+        let directory = config_directory()?;
         let unwritable = || format!("cannot write to {}", directory.display());
         let lock =
             fs::create_dir_all(&directory).and_then(|()| File::open(&directory)).with_context(unwritable)?;
@@ -160,6 +174,10 @@ impl ContextFile {
         file.as_file().sync_all().with_context(unwritable)?;
         file.persist(directory.join(FILE_NAME)).map(drop).with_context(unwritable)
     }
+}
+
+pub(super) fn config_directory() -> Result<PathBuf> {
+    directory().context("neither XDG_CONFIG_HOME nor HOME is set")
 }
 
 fn directory() -> Option<PathBuf> {

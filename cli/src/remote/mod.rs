@@ -1,14 +1,19 @@
-//! Selects the daemon that a command talks to: a local socket, or a node that is reached over SSH.
+//! Selects the daemon that a command talks to: a local socket, or a node that is reached over SSH or TLS.
 
 pub(crate) mod contexts;
+pub(crate) mod credentials;
 pub mod dial_stdio;
-mod docker;
+pub(crate) mod docker;
+pub(crate) mod target;
+
+pub use target::Target;
 
 use crate::Failure;
 use anyhow::{Context as _, Result};
 use contexts::ContextFile;
-use rswarm_client::DEFAULT_SOCKET;
 use rswarm_client::ssh::SshAddress;
+use rswarm_client::tls::ApiAddress;
+use rswarm_client::{DEFAULT_SOCKET, parse_namespace};
 use std::ffi::OsString;
 use std::fmt;
 use std::path::PathBuf;
@@ -21,6 +26,8 @@ pub enum DaemonAddress {
     Unix(PathBuf),
     /// A node that is reached over SSH.
     Ssh(SshAddress),
+    /// A manager's `api-addr`.
+    Api(ApiAddress),
 }
 
 impl FromStr for DaemonAddress {
@@ -29,6 +36,7 @@ impl FromStr for DaemonAddress {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.strip_prefix("unix://") {
             Some(path) if path.starts_with('/') => Ok(Self::Unix(path.into())),
+            _ if text.starts_with("tcp://") || text.starts_with("https://") => text.parse().map(Self::Api),
             _ => text.parse().map(Self::Ssh),
         }
     }
@@ -39,6 +47,7 @@ impl fmt::Display for DaemonAddress {
         match self {
             Self::Unix(path) => write!(f, "unix://{}", path.display()),
             Self::Ssh(address) => address.fmt(f),
+            Self::Api(address) => address.fmt(f),
         }
     }
 }
@@ -49,12 +58,15 @@ pub struct DaemonSelector {
     /// Daemon socket to connect to [env: RSWARM_SOCKET] [default: /run/rswarm/rswarm.sock]
     #[arg(long, global = true, value_name = "PATH", help_heading = "Global options")]
     socket: Option<PathBuf>,
-    /// Node to connect to, such as ssh://root@n1; goes before the command [env: RSWARM_HOST]
-    #[arg(short = 'H', value_name = "URL", help_heading = "Global options")]
+    /// Node to connect to, as ssh://root@n1 or tcp://n1; goes before the command [env: RSWARM_HOST]
+    #[arg(short = 'H', long = "host", value_name = "URL", help_heading = "Global options")]
     daemon_address: Option<DaemonAddress>,
     /// Named context to use; goes before the command [env: RSWARM_CONTEXT]
     #[arg(long, value_name = "NAME", help_heading = "Global options")]
     context: Option<String>,
+    /// Namespace to act in, or '*' for all [env: RSWARM_NAMESPACE]
+    #[arg(long = "namespace", global = true, value_name = "NAMESPACE", value_parser = parse_namespace, help_heading = "Global options")]
+    selected_namespace: Option<String>,
 }
 
 impl DaemonSelector {
@@ -63,19 +75,29 @@ impl DaemonSelector {
     ///
     /// # Errors
     /// If the selection is ambiguous or invalid. It never falls back to another daemon.
-    pub fn resolve(self) -> Result<DaemonAddress> {
+    pub fn resolve(self) -> Result<Target> {
+        let namespace = match self.selected_namespace {
+            Some(namespace) => Some(namespace),
+            None => variable("RSWARM_NAMESPACE")?
+                .map(|name| parse_namespace(&name.to_string_lossy()))
+                .transpose()
+                .context("cannot use RSWARM_NAMESPACE")?,
+        };
+        let direct = |address| Ok(Target::new(address, None, namespace.clone()));
+        let from_context = |name: Option<String>| {
+            let file = ContextFile::load()?;
+            let name = name.unwrap_or_else(|| file.current().to_owned());
+            Ok(Target::new(file.address(&name)?, Some(name), namespace.clone()))
+        };
         match (self.socket, self.daemon_address, self.context) {
-            (Some(socket), None, None) => Ok(DaemonAddress::Unix(socket)),
-            (None, Some(address), None) => Ok(address),
-            (None, None, Some(name)) => ContextFile::load()?.address(&name),
+            (Some(socket), None, None) => direct(DaemonAddress::Unix(socket)),
+            (None, Some(address), None) => direct(address),
+            (None, None, Some(name)) => from_context(Some(name)),
             (None, None, None) => match (variable("RSWARM_SOCKET")?, variable("RSWARM_HOST")?) {
-                (Some(socket), _) => Ok(DaemonAddress::Unix(socket.into())),
-                (None, Some(host)) => host.to_string_lossy().parse().context("invalid RSWARM_HOST"),
+                (Some(socket), _) => direct(DaemonAddress::Unix(socket.into())),
+                (None, Some(host)) => direct(host.to_string_lossy().parse().context("invalid RSWARM_HOST")?),
                 (None, None) => {
-                    let (file, name) = (ContextFile::load()?, variable("RSWARM_CONTEXT")?);
-                    file.address(
-                        &name.as_deref().map_or(file.current().into(), |name| name.to_string_lossy()),
-                    )
+                    from_context(variable("RSWARM_CONTEXT")?.map(|name| name.to_string_lossy().into()))
                 }
             },
             _ => Err(Failure::usage_error("use only one of -H, --context and --socket").into()),
@@ -87,9 +109,9 @@ impl DaemonSelector {
     /// # Errors
     /// If an option selects another machine.
     pub fn local_socket(self) -> Result<PathBuf> {
-        if self.daemon_address.is_some() || self.context.is_some() {
+        if self.daemon_address.is_some() || self.context.is_some() || self.selected_namespace.is_some() {
             return Err(Failure::usage_error(
-                "this command acts on this machine, so -H and --context do not apply",
+                "this command acts on this machine, so -H, --context and --namespace do not apply",
             )
             .into());
         }

@@ -9,7 +9,9 @@ use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::UnixListenerStream;
-use tonic::transport::{Channel, Server};
+use tonic::body::Body;
+use tonic::client::GrpcService;
+use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Enough streams to fill a connection's default flow-control window.
@@ -34,13 +36,19 @@ impl EventLog for Events {
     }
 }
 
-async fn events(client: &mut EventLogClient<Channel>, follow: bool) -> Streaming<pb::EventBatch> {
+async fn events(
+    client: &mut EventLogClient<impl GrpcService<Body, ResponseBody = Body>>,
+    follow: bool,
+) -> Streaming<pb::EventBatch> {
     let request = pb::EventsRequest { follow, ..Default::default() };
     client.events(request).await.expect("the server answers").into_inner()
 }
 
 /// Leaves streams unread on the connection from `connect`, and checks that other calls still get responses.
-pub async fn check<F: Future<Output = EventLogClient<Channel>>>(connect: impl FnOnce(PathBuf) -> F) {
+pub async fn check<T, F: Future<Output = EventLogClient<T>>>(connect: impl FnOnce(PathBuf) -> F)
+where
+    T: GrpcService<Body, ResponseBody = Body>,
+{
     let dir = tempfile::tempdir().expect("a directory");
     let socket = dir.path().join("s");
     let listener = UnixListener::bind(&socket).expect("a socket");

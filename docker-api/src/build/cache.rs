@@ -19,7 +19,7 @@ pub(crate) async fn prune(api: &Api, call: &Call) -> Result<Reply, Failure> {
     };
     // `docker system prune` passes its label filters on, and records have no labels.
     let removed = match filters.values("label") {
-        [] => api.client().await?.builds().prune_cache(request).await?.into_inner().records,
+        [] => api.client().builds().prune_cache(request).await?.into_inner().records,
         _ => Vec::new(),
     };
     Ok(Reply::json(&json!({

@@ -21,7 +21,7 @@ pub(crate) async fn build(api: &Api, call: &mut Call) -> Result<Reply, Failure> 
 
     let body = call.body().ok_or_else(|| Failure::invalid("the request body must be a tar archive"))?;
     let chunks = try_unfold(body, |mut body| async { Ok(body.next().await?.map(|chunk| (chunk, body))) });
-    let mut archive = Archive::receive(&api.builds, &client, Box::pin(chunks)).await?;
+    let mut archive = Archive::receive(&api.shared.builds, &client, Box::pin(chunks)).await?;
     start.dockerfile = archive.dockerfile(&dockerfile).await?;
     archive.remove_ignored(&dockerfile).await?;
 

@@ -43,10 +43,15 @@ impl Default for Builds {
 
 /// A daemon client that is allowed to build. An empty build asks the daemon, before a viewer can use disk or memory.
 async fn authorized_client(api: &Api) -> Result<Client, Failure> {
-    let client = api.client().await?;
+    let client = api.client();
     let (_, no_input) = mpsc::channel::<pb::BuildInput>(1);
     match client.builds().build(ReceiverStream::new(no_input)).await {
-        Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unavailable) => {
+        Err(status)
+            if matches!(
+                status.code(),
+                Code::PermissionDenied | Code::Unauthenticated | Code::Unavailable
+            ) =>
+        {
             Err(status.into())
         }
         // The real build reports any other error. If `/grpc` failed, buildx would hide the message.

@@ -34,7 +34,7 @@ pub(crate) async fn commit(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     if name.is_empty() {
         return Err(Failure::invalid("the parameter `container` is required"));
     }
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let task = Containers::fetch(&mut client).await?.find(name)?.state.task.clone();
     let request = pb::TaskActionRequest {
         task,

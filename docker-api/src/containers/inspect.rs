@@ -16,7 +16,7 @@ use serde_json::{Map, Value as Json, json};
 const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 
 pub(crate) async fn inspect(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let request =
         pb::ListContainersRequest { sizes: call.query_flag("size"), health_logs: true, ..Default::default() };
     let containers = Containers::request(&mut client, request).await?;

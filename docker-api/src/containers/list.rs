@@ -42,7 +42,7 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
     // A status filter or a limit implies that exited containers are included.
     let includes_exited = ["exited", "status"].iter().any(|name| !filters.values(name).is_empty());
     let all = call.query_flag("all") || limit.is_some() || includes_exited;
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let request = pb::ListContainersRequest { sizes: call.query_flag("size"), ..Default::default() };
     let containers = Containers::request(&mut client, request).await?;
     let [since, before] = ["since", "before"].map(|name| filters.values(name).first());
@@ -93,7 +93,7 @@ fn passes_filters(container: &Container, containers: &Containers, filters: &Filt
         && filters.passes("publish", |wanted| ports::is_published(container, wanted))
         && filters.values("annotation").is_empty()
         && filters.passes("isolation", |isolation| isolation == "default")
-        && filters.labels("label", &container.labels(&containers.node))
+        && filters.object_labels(&container.state.name, &container.labels(&containers.node))
 }
 
 fn passes_with_image(container: &Container, image: Option<&Image>, filters: &Filters) -> bool {

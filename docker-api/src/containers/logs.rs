@@ -27,7 +27,7 @@ pub(crate) async fn logs(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     if !stdout && !stderr {
         return Err(Failure::invalid("Bad parameters: you must choose at least one stream"));
     }
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let containers = Containers::fetch(&mut client).await?;
     let container = containers.find(name)?;
     let tty = container.spec().is_some_and(|spec| spec.tty);

@@ -28,7 +28,7 @@ struct StatsSource {
 }
 
 pub(crate) async fn stats(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let containers = Containers::fetch(&mut client).await?;
     let container = containers.find(name)?;
     let (task, id, name) = (container.state.task.clone(), container.id.clone(), container.name());

@@ -125,7 +125,7 @@ impl Containers {
 
 /// Pauses or unpauses a container.
 pub(crate) async fn set_paused(api: &Api, name: &str, what: What) -> Result<Reply, Failure> {
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let task = Containers::fetch(&mut client).await?.find(name)?.state.task.clone();
     client.containers.ask(pb::TaskActionRequest { task, what: what.into(), ..Default::default() }).await?;
     Ok(Reply::empty(StatusCode::NO_CONTENT))
@@ -135,7 +135,7 @@ pub(crate) async fn kill(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
     let signal = Some(call.query("signal")).filter(|signal| !signal.is_empty()).unwrap_or("KILL");
     let signal =
         signal_number(signal).ok_or_else(|| Failure::invalid(format!("invalid signal: {signal}")))?;
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let containers = Containers::fetch(&mut client).await?;
     let container = containers.find(name)?;
     if !container.is_running_or_paused() {
@@ -150,7 +150,7 @@ pub(crate) async fn kill(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
 
 /// Responds with 304 if the container is running, and otherwise explains why it cannot be started.
 pub(crate) async fn start(api: &Api, name: &str) -> Result<Reply, Failure> {
-    let containers = Containers::fetch(&mut api.client().await?).await?;
+    let containers = Containers::fetch(&mut api.client()).await?;
     if containers.find(name)?.is_running_or_paused() {
         return Ok(Reply::empty(StatusCode::NOT_MODIFIED));
     }
@@ -162,7 +162,7 @@ pub(crate) async fn start(api: &Api, name: &str) -> Result<Reply, Failure> {
 
 /// Stops a container, which its service then replaces.
 pub(crate) async fn restart(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
-    let containers = Containers::fetch(&mut api.client().await?).await?;
+    let containers = Containers::fetch(&mut api.client()).await?;
     let container = containers.find(name)?;
     let may_stay_down =
         container.task.as_ref().is_some_and(|task| task.spec.restart.condition != RestartCondition::Any);
@@ -176,7 +176,7 @@ pub(crate) async fn restart(api: &Api, call: &Call, name: &str) -> Result<Reply,
 }
 
 pub(crate) async fn stop(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let containers = Containers::fetch(&mut client).await?;
     let container = containers.find(name)?;
     if !container.is_running_or_paused() {
@@ -201,7 +201,7 @@ pub(crate) async fn stop(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
 
 /// Rejects the removal of a container. Terraform removes the containers of a deleted service, and expects 404.
 pub(crate) async fn remove(api: &Api, name: &str) -> Result<Reply, Failure> {
-    Containers::fetch(&mut api.client().await?).await?.find(name)?;
+    Containers::fetch(&mut api.client()).await?.find(name)?;
     reject_standalone()
 }
 

@@ -15,7 +15,7 @@ const SHORT_COLUMNS: &str = "pid,tty=TTY,time,comm=CMD";
 
 pub(crate) async fn top(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let columns = parse_columns(call.query("ps_args"))?;
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let containers = Containers::fetch(&mut client).await?;
     let container = containers.find(name)?;
     if !container.is_running_or_paused() {

@@ -279,6 +279,8 @@ mod tests {
             isolated: false,
             declaration: None,
             ip_range: None,
+            offered_to: Default::default(),
+            shared_with: Default::default(),
         };
         Containers {
             all: vec![Container { id: container_id(task), state, task: Some(assigned) }],

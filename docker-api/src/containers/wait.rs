@@ -11,7 +11,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Responds with a container's exit code once it meets the `condition`. As in Docker, the headers are sent at once.
 pub(crate) async fn wait(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let containers = Containers::fetch(&mut client).await?;
     let container = &containers.find(name)?.state;
     let until_removed = match call.query("condition") {

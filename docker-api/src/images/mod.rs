@@ -37,7 +37,7 @@ pub(crate) async fn list_all(client: &mut Client) -> Result<Vec<Image>, Failure>
 
 pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let images = list_all(&mut client).await?;
     let mut bounds = [None, None];
     for (bound, key) in bounds.iter_mut().zip(["since", "before"]) {
@@ -67,16 +67,16 @@ fn passes_filters(image: &Image, filters: &Filters) -> bool {
 }
 
 pub(crate) async fn inspect(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
-    let image = fetch_image(&mut api.client().await?, name).await?;
+    let image = fetch_image(&mut api.client(), name).await?;
     Ok(Reply::json(&for_version(image.inspect_json(), call.version)))
 }
 
 pub(crate) async fn history(api: &Api, name: &str) -> Result<Reply, Failure> {
-    Ok(Reply::json(&fetch_image(&mut api.client().await?, name).await?.history()))
+    Ok(Reply::json(&fetch_image(&mut api.client(), name).await?.history()))
 }
 
 pub(crate) async fn tag(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
-    let mut client = api.client().await?;
+    let mut client = api.client();
     fetch_image(&mut client, name).await?;
     let target = join_reference(call.query("repo"), call.query("tag"));
     client.local.tag_image(pb::TagImageRequest { source: name.to_owned(), target }).await?;
@@ -93,7 +93,7 @@ pub(crate) fn join_reference(repository: &str, tag: &str) -> String {
 }
 
 pub(crate) async fn remove(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
-    let mut client = api.client().await?;
+    let mut client = api.client();
     fetch_image(&mut client, name).await?;
     let request = pb::RemoveImageRequest { reference: name.to_owned(), force: call.query_flag("force") };
     let removed = client.local.remove_image(request).await.map_err(Failure::from);
@@ -120,7 +120,7 @@ pub(crate) async fn prune(api: &Api, call: &Call) -> Result<Reply, Failure> {
         labels: filters.values("label").to_vec(),
         excluded_labels: filters.values("label!").to_vec(),
     };
-    let pruned = api.client().await?.local.prune_images(request).await?.into_inner();
+    let pruned = api.client().local.prune_images(request).await?.into_inner();
     Ok(Reply::json(&json!({
         "ImagesDeleted": removal_json(pruned.untagged, pruned.deleted),
         "SpaceReclaimed": pruned.reclaimed_bytes,
@@ -131,7 +131,7 @@ pub(crate) async fn prune(api: &Api, call: &Call) -> Result<Reply, Failure> {
 /// empty digest keeps the CLI from pinning the name, so each node can run its own copy of a built-in image.
 pub(crate) async fn distribution(api: &Api, name: &str) -> Result<Reply, Failure> {
     let request = pb::LookUpRequest { name: name.to_owned() };
-    let mut client = api.client().await?;
+    let mut client = api.client();
     let response = match client.diagnostics.look_up_image(request.clone()).await {
         Ok(response) => response.into_inner(),
         // Workers, and managers without a leader, query the registry directly.

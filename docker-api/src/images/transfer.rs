@@ -26,7 +26,7 @@ pub(crate) async fn pull(api: &Api, call: &Call) -> Result<Reply, Failure> {
     let reference = join_reference(repository, tag);
     let platform = call.query("platform").to_owned();
     let request = pb::PullImageRequest { reference, platform, credentials: credentials(call)? };
-    let steps = api.client().await?.local.pull_image(request).await?.into_inner();
+    let steps = api.client().local.pull_image(request).await?.into_inner();
     let first = json!({ "status": format!("Pulling from {repository}"), "id": tag });
     Ok(stream_progress(first, steps, |last| {
         let digest = json!({ "status": format!("Digest: {}", last.digest) });
@@ -37,7 +37,7 @@ pub(crate) async fn pull(api: &Api, call: &Call) -> Result<Reply, Failure> {
 pub(crate) async fn push(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {
     let reference = join_reference(name, call.query("tag"));
     let request = pb::PushImageRequest { reference, credentials: credentials(call)? };
-    let steps = api.client().await?.local.push_image(request).await?.into_inner();
+    let steps = api.client().local.push_image(request).await?.into_inner();
     let first = json!({ "status": format!("The push refers to repository [{name}]") });
     Ok(stream_progress(first, steps, |last| {
         let (_, tag) = repository_and_tag(&last.reference);
@@ -110,7 +110,7 @@ pub(crate) async fn load(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         }
         Ok::<(), Failure>(())
     });
-    let loaded = api.client().await?.local.load_image(ReceiverStream::new(chunks)).await;
+    let loaded = api.client().local.load_image(ReceiverStream::new(chunks)).await;
     // A client-side error takes precedence, because the daemon only saw a truncated archive.
     if let Ok(Err(failure)) = feeder.await {
         return Err(failure);
@@ -131,7 +131,7 @@ pub(crate) async fn load(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
 }
 
 pub(crate) async fn save(api: &Api, names: Vec<String>) -> Result<Reply, Failure> {
-    let mut client = api.client().await?;
+    let mut client = api.client();
     // Check first: once the archive has started, a missing or unexportable image can no longer be reported.
     super::fetch_details(&mut client, names.clone()).await?;
     let mut chunks = client.local.save_images(pb::SaveImagesRequest { names }).await?.into_inner();

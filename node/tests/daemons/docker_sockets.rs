@@ -35,7 +35,7 @@ fn call(node: &Node<'_>, method: &str, path: &str, body: &Json) -> Option<(u16, 
 }
 
 /// The names of the services that the container sees.
-fn services(node: &Node<'_>) -> Option<Vec<String>> {
+pub fn services(node: &Node<'_>) -> Option<Vec<String>> {
     let (status, listed) = call(node, "GET", "/v1.41/services", &Json::Null)?;
     let names = listed.as_array()?.iter().filter_map(|service| service["Spec"]["Name"].as_str());
     (status == 200).then(|| names.map(str::to_owned).collect())

@@ -30,14 +30,14 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 
 pub(crate) async fn open_control(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let (client, builds) = (authorized_client(api).await?, api.builds.clone());
+    let (client, builds) = (authorized_client(api).await?, api.shared.builds.clone());
     upgrade(api, call, Box::new(|connection| Box::pin(control::serve(connection, client, builds))))
 }
 
 pub(crate) async fn open_session(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     authorized_client(api).await?;
     let identity = session::Identity::read(&call.headers)?;
-    let sessions = api.builds.sessions.clone();
+    let sessions = api.shared.builds.sessions.clone();
     upgrade(
         api,
         call,
@@ -58,8 +58,8 @@ fn upgrade(api: &Api, call: &mut Call, serve: Serve) -> Result<Reply, Failure> {
             "too many builds and terminals are open; try again later",
         )
     };
-    let permit = api.limits.streams.try_acquire().ok_or_else(busy)?;
-    let mut lifetime = api.lifetime.subscribe();
+    let permit = api.shared.limits.streams.try_acquire().ok_or_else(busy)?;
+    let mut lifetime = api.shared.lifetime.subscribe();
     tokio::spawn(async move {
         let _permit = permit;
         tokio::select! {
