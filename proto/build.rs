@@ -1,10 +1,16 @@
 //! Generates Rust from the `.proto` files without `protoc`. Also lists all message fields, so that a test can check
 //! that no field ever changes.
 
+#[path = "build/names.rs"]
+mod names;
+
 use std::fmt::Write;
 
-const FILES: [&str; 16] = [
+const FILES: [&str; 22] = [
+    "rswarm/v1/accounts.proto",
     "rswarm/v1/api.proto",
+    "rswarm/v1/audit.proto",
+    "rswarm/v1/autolock.proto",
     "rswarm/v1/backup_agent.proto",
     "rswarm/v1/backup_store.proto",
     "rswarm/v1/backups.proto",
@@ -12,7 +18,10 @@ const FILES: [&str; 16] = [
     "rswarm/v1/cluster.proto",
     "rswarm/v1/containers.proto",
     "rswarm/v1/cron.proto",
+    "rswarm/v1/identity.proto",
     "rswarm/v1/insight.proto",
+    "rswarm/v1/namespaces.proto",
+    "rswarm/v1/network_shares.proto",
     "rswarm/v1/schedules.proto",
     "rswarm/v1/tasks.proto",
     "rswarm/v1/types.proto",
@@ -38,6 +47,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         file.enum_type.iter().try_for_each(|choices| list_choices(&mut fields, package, choices))?;
     }
     let to = std::path::Path::new(&std::env::var("OUT_DIR")?).join("fields.txt");
+    std::fs::write(to.with_file_name("names.rs"), names::generate(&descriptors)?)?;
     std::fs::write(to, fields)?;
     // With ordered maps, equal values have equal encodings; `Bytes` saves copies on the path to the log.
     tonic_prost_build::configure()
@@ -46,6 +56,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // These messages can contain secrets, so they get no derived `Debug`.
         .skip_debug(["rswarm.v1.Payload", "rswarm.v1.PayloadChunk", "rswarm.v1.AddPayloadRequest"])
         .skip_debug(["rswarm.v1.BackupSource", "rswarm.v1.BackupDestination"])
+        .skip_debug(["rswarm.v1.IssuedToken", "rswarm.v1.LogInRequest", "rswarm.v1.UpdateAccessSettingsRequest"])
         .compile_fds(descriptors)?;
     Ok(())
 }

@@ -64,7 +64,7 @@ impl UnlockKey {
         }
         print_key(cx, &key, self.quiet)?;
         let pending = client.autolock.list_pending_managers(pb::ListPendingManagersRequest {}).await;
-        cx.print_warnings(&pending.into_message().context("cannot check the managers")?.messages)
+        Ok(cx.print_warnings(&pending.into_message().context("cannot check the managers")?.messages)?)
     }
 }
 

@@ -240,6 +240,8 @@ pub(crate) mod tests {
                 free_bytes: 4 << 20,
             }],
             history: None,
+            namespaces: None,
+            volumes: None,
         };
         let usage = |id: u64, error: &str, known: Option<pb::NodeUse>| {
             let node = samples::sample_node("n", id).id.to_string();

@@ -1,7 +1,7 @@
-//! Redacts environment variables and volume options that look like secrets. Viewers see [`REDACTED`] instead of their
-//! values. If a client sends that placeholder back in an update, the stored value is left unchanged.
+//! Redacts environment variables and volume options. Viewers see [`REDACTED`] instead of their values. If a client
+//! sends that placeholder back in an update, the stored value is left unchanged.
 
-use crate::model::{EnvVar, Mount, ServiceSpec};
+use crate::model::{EnvVar, Mount, ServiceSpec, TaskSpec};
 use crate::rejection::Rejection;
 use std::sync::Arc;
 
@@ -24,6 +24,52 @@ const SECRET_SUBSTRINGS: [&str; 10] = [
 const SECRET_WORDS: [&str; 7] = ["PAT", "PEPPER", "PSK", "PSW", "PW", "SALT", "SIG"];
 /// Substrings of variable names that indicate a URL, which may contain a password.
 const URL_SUBSTRINGS: [&str; 3] = ["DSN", "URI", "URL"];
+
+/// The service or container label that lists the variables that viewers may read: `NAME,NAME` or `*`.
+pub const VISIBLE_LABEL: &str = "rswarm.env.visible";
+
+/// Which values are hidden from a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Masking {
+    /// None.
+    None,
+    /// Those that look like secrets.
+    Patterns,
+    /// All.
+    Strict,
+}
+
+impl Masking {
+    /// Whether a variable is hidden. `visible` is the value of [`VISIBLE_LABEL`].
+    pub fn hides(self, name: &str, value: &str, visible: &str) -> bool {
+        let is_listed = || visible.split(',').map(str::trim).any(|it| it == "*" || it == name && !it.is_empty());
+        (self == Self::Strict || self == Self::Patterns && is_secret(name, value)) && !is_listed()
+    }
+
+    /// Whether a volume option is hidden.
+    pub fn hides_option(self, name: &str, value: &str) -> bool {
+        self == Self::Strict && name != "type" || self != Self::None && is_secret_option(name, value)
+    }
+
+    /// The spec with its hidden values redacted; the same `Arc` if it has none. `visible` is the service's
+    /// [`VISIBLE_LABEL`], which takes precedence over a container's.
+    pub fn mask_task(self, spec: &Arc<TaskSpec>, visible: &str) -> Arc<TaskSpec> {
+        let mut masked = TaskSpec::clone(spec);
+        for container in &mut masked.containers {
+            let own = container.labels.get(VISIBLE_LABEL).filter(|_| visible.is_empty());
+            let visible = own.map_or(visible, String::as_str);
+            for variable in container.env.iter_mut().filter(|it| self.hides(&it.name, &it.value, visible)) {
+                REDACTED.clone_into(&mut variable.value);
+            }
+            for mount in &mut container.mounts {
+                let Mount::Volume { spec, .. } = mount else { continue };
+                let hidden = spec.options.iter_mut().filter(|(name, value)| self.hides_option(name, value));
+                hidden.for_each(|(_, value)| REDACTED.clone_into(value));
+            }
+        }
+        if masked == **spec { spec.clone() } else { Arc::new(masked) }
+    }
+}
 
 /// Whether a variable looks like a secret, by its name or by its value.
 pub fn is_secret(name: &str, value: &str) -> bool {
@@ -140,7 +186,7 @@ fn reveal_volume_options(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -
 fn resolve_placeholder(name: &str, existing: &[EnvVar]) -> Result<String, Rejection> {
     let now = existing.iter().rev().find(|variable| variable.name == name).map(|variable| &variable.value);
     match now {
-        Some(value) if value == REDACTED || is_secret(name, value) => Ok(value.clone()),
+        Some(value) => Ok(value.clone()),
         _ if is_secret_name(name) || has_part(name, &URL_SUBSTRINGS) => Err(Rejection::Invalid(format!(
             "env {name}: `{REDACTED}` is a placeholder for a hidden value, but the service has no such value to keep; \
              specify the actual value"
@@ -214,7 +260,7 @@ mod tests {
             ("DB", REDACTED),
             ("PASSWORD", REDACTED),
         ]));
-        assert_eq!(values(&testbed), ["red", REDACTED, address, "hunter2"], "MASK was never hidden");
+        assert_eq!(values(&testbed), ["red", "+++", address, "hunter2"]);
         testbed.update(web(&[("PASSWORD", "new")]));
         assert_eq!(values(&testbed), ["new"]);
     }

@@ -14,6 +14,7 @@ mod http;
 mod leader;
 mod log;
 mod machine;
+mod namespaces;
 mod operations;
 mod orders;
 mod placement;

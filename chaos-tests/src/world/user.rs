@@ -186,7 +186,9 @@ impl World {
         let Some(pending) = self.requests.remove(&number) else { return };
         let state = &self.log.committed_state;
         let is_applied = match (&pending.request, response) {
-            (Request::CreateService { .. }, RequestResult::Service(id)) => state.service(id).is_some(),
+            (Request::CreateService { .. }, RequestResult::Service(id)) => {
+                state.service(id).is_some() && super::namespaces::is_within_quota(state)
+            }
             (
                 Request::RemoveService { .. } | Request::RemoveServiceWithin { .. },
                 RequestResult::Service(id),
@@ -264,6 +266,7 @@ impl World {
                     let (networks, depends_on) = (self.networks(), dependencies(&state, number));
                     let mut spec = ServiceSpec { name, depends_on, ..spec };
                     spec.endpoint.http = routes(&state, number);
+                    self.choose_namespace_and_priority(&mut spec, &networks);
                     self.request(Request::CreateService { spec, networks }, None);
                 }
             }

@@ -113,7 +113,7 @@ fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<
 /// Writes the template of a service's tasks. `names` maps network IDs to names.
 pub fn write_task(out: &mut String, service: &Service, names: &BTreeMap<String, String>) -> std::fmt::Result {
     let task = &service.spec.task;
-    if let Some(scheduling) = spec.scheduling {
+    if let Some(scheduling) = service.spec.scheduling {
         writeln!(out, "Priority:\t{}\n Preempt:\t{}", scheduling.priority, scheduling.preempts)?;
         if scheduling.max_disrupted != 0 {
             writeln!(out, " Max Disrupted:\t{}", scheduling.max_disrupted)?;

@@ -1,6 +1,6 @@
 //! The cluster itself: its root certificate, join tokens and settings.
 
-use super::HttpSettings;
+use super::{AccessSettings, AdmissionPolicy, HttpSettings};
 use super::{Acme, Meta, PlacementStrategy, Subnet};
 use crate::ids::{ClusterId, NetworkId, NodeId};
 use crate::time::Timestamp;
@@ -40,6 +40,12 @@ declare! {
         pub level: u32,
         /// The root certificate rotation in progress, if any. See [`crate::root_ca`].
         pub rotation: Option<Box<Rotation>> [level 5],
+        /// The key that managers need after a restart; `None` if [autolock](crate::autolock) is off.
+        pub unlock_key: Option<SecretString> [level 7],
+        /// The public fingerprint of the unlock key; empty if autolock is off.
+        pub unlock_key_id: String [level 7],
+        /// The fingerprint of the key that protects each manager's disk, by node ID.
+        pub manager_locks: super::Labels [level 7],
     }
 }
 
@@ -106,6 +112,10 @@ declare! {
         pub gateways: GatewaySettings [level 6],
         /// The settings of all routes.
         pub http: HttpSettings [level 7],
+        /// How clients on other machines connect and log in.
+        pub access: AccessSettings [level 7],
+        /// The admission policies of all namespaces.
+        pub policy: AdmissionPolicy [level 7],
     }
 }
 
@@ -122,6 +132,8 @@ impl Default for Settings {
             acme: None,
             gateways: GatewaySettings::default(),
             http: HttpSettings::default(),
+            access: AccessSettings::default(),
+            policy: AdmissionPolicy::default(),
         }
     }
 }

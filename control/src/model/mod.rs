@@ -1,7 +1,9 @@
 //! The cluster's objects. They are plain data, and their methods never look up other objects.
 
 mod access;
+mod account;
 mod api_socket;
+mod audit;
 mod backup;
 mod certificate;
 mod cluster;
@@ -16,9 +18,12 @@ mod endpoint;
 mod generic;
 mod health;
 mod http;
+mod identity;
 mod image_volumes;
 pub mod legacy;
 pub(crate) mod matching;
+mod name;
+mod namespace;
 mod network;
 mod node;
 mod placement;
@@ -26,6 +31,7 @@ pub(crate) mod problem_kind;
 mod profile;
 mod rollout;
 mod schedule;
+mod scheduling;
 mod service;
 mod set;
 mod signal;
@@ -40,7 +46,9 @@ mod upload;
 mod volume;
 
 pub use access::{Allow, ParseAllowError};
-pub use api_socket::{API_LABEL, ApiSocket};
+pub use account::*;
+pub use api_socket::*;
+pub use audit::AuditRecord;
 pub use backup::{
     BackupPolicy, BackupRepository, BackupResult, BackupRun, BackupSpec, BackupVerification, Consistency,
     Retention, StoredSnapshot,
@@ -71,7 +79,10 @@ pub use health::{Health, HealthCheck, HealthSpec, HealthTest, HttpProbe, Probe, 
 pub use http::{
     EXPOSE_LABEL, HttpReference, HttpRoute, HttpSettings, InternalCa, ParseHttpRouteError, auth_host,
 };
+pub use identity::{AccessRole, Grant, Identity, IdentityKind};
 pub use image_volumes::{image_volume_paths, is_generated_volume_name};
+pub use name::*;
+pub use namespace::*;
 pub use network::{HOST_NETWORK, Network};
 pub use node::{Availability, Description, HTTP_LABEL, Node, NodeCondition, NodeStatus, Role};
 pub(crate) use placement::canonical_arch;
@@ -87,6 +98,7 @@ pub use profile::{
 pub use rollout::{PendingSpec, ReleaseOutcome, Rollout};
 pub use rswarm_routes::{AddressBlock, GatewaySettings, LabelSettings};
 pub use schedule::Schedule;
+pub use scheduling::{PRIORITY_CRITICAL, PRIORITY_DEFAULT, PRIORITY_MAX, Scheduling};
 pub use service::{Mode, Rebalance, Revision, Service, ServiceSpec};
 pub use set::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec, Release};
 pub use signal::signal_number;
@@ -115,7 +127,7 @@ macro_rules! each_declared {
             Network NetworkSpec NewTask Node NodeCondition NodeStatus Observed OnChange OnNodeLoss OrderFailure Payload
             Placement Platform PortMode PortSpec Probe RuntimeOptions Propagation Protocol PublishedPort Readiness
             Rebalance Release Report Resources RestartCondition RestartPolicy Revision Role Rollback Rotation
-            Seccomp Service ServiceSpec Settings Slot Step Swap Task TaskResources TaskSpec TaskStatus
+            Scheduling Seccomp Service ServiceSpec Settings Slot Step Swap Task TaskResources TaskSpec TaskStatus
             Transition Ulimit UpdateConfig UpdateOrder UpdateState UpdateStatus Userns VolumeSpec
             OnConflict Upload PendingSpec ReleaseOutcome Rollout HttpSettings InternalCa Spelling
             ComposeProject CopyLocation MoveStage StaleCopy Volume VolumeCopy VolumeKind VolumeMove VolumeOrigin
@@ -123,6 +135,9 @@ macro_rules! each_declared {
             Schedule CronJob CronRun CronRunState CronSpec Overlap
             BackupPolicy BackupRepository
             BackupResult BackupRun BackupSpec BackupVerification Consistency Retention StoredSnapshot
+            AccessRole Grant Identity IdentityKind AuditRecord
+            Account AccessSettings HashedToken LoginSession OidcSettings
+            Namespace AdmissionPolicy TaskDefaults
         }
     };
     ($use:ident: $($type:ident)+) => { $($crate::$type!($use);)+ };

@@ -7,6 +7,7 @@ use crate::model::{
     Availability, Cluster, Declaration, Description, Desired, Endpoint, Health, HostCertificate, JoinTokens,
     Labels, ResourceClaims, Rotation, Taint,
 };
+use crate::model::{Account, AuditRecord, Namespace};
 use crate::model::{BackupPolicy, PendingReason, PendingSpec, ReleaseOutcome, TaskReason};
 use crate::model::{
     Content, Network, Node, NodeStatus, Observed, Payload, Release, Role, Service, ServiceSpec, Settings,
@@ -44,6 +45,10 @@ declare! {
         Init(cluster: Box<Cluster>),
         /// Replaces the join tokens.
         SetTokens { version: u64, tokens: JoinTokens },
+        /// Sets, replaces or removes the unlock key.
+        SetUnlockKey { version: u64, key: Option<crate::model::SecretString>, key_id: String } [level 7],
+        /// Records which unlock key protects a manager's disk; the fingerprint is empty for none. Never stale.
+        NoteLock { node: NodeId, key_id: String } [level 7],
         /// Replaces the settings.
         SetSettings { version: u64, settings: Settings },
 
@@ -94,6 +99,14 @@ declare! {
         StartCronRun { name: String, number: u64, run: CronRun } [level 7],
         /// Creates, updates or removes a backup policy; the version is 0 if there was none.
         SetBackupPolicy { volume: String, version: u64, policy: Option<Box<BackupPolicy>> } [level 7],
+        /// Creates, updates or removes a namespace; the version is 0 if there was none.
+        SetNamespace { name: String, version: u64, namespace: Option<Box<Namespace>> } [level 7],
+        /// Advances a namespace's sequence, so that concurrent requests are checked against its quotas in log order.
+        TouchNamespace { name: String, sequence: u64 } [level 7],
+        /// Creates, updates or removes a user, group or API token; the version is 0 if there was none.
+        SetAccount { key: String, version: u64, account: Option<Box<Account>> } [level 7],
+        /// Appends a record to the audit log, with the next sequence number. Never stale.
+        Audit(record: Box<AuditRecord>) [level 7],
         /// Replaces the routes and conditions that a node has reported. Never stale: ignored if the node no longer
         /// exists.
         NoteHost { node: NodeId, routes: Vec<Subnet>, conditions: Vec<NodeCondition> } [level 7],
@@ -179,6 +192,9 @@ declare! {
         CreateNetwork(network: Box<Network>),
         /// Changes whether tasks on a network accept connections only from services on their allow list.
         UpdateNetwork { network: NetworkId, version: u64, isolated: bool } [level 4],
+        /// Replaces the namespaces that a network is offered to and shared with. Stale if a namespace that loses
+        /// access uses the network.
+        ShareNetwork { network: NetworkId, version: u64, offered_to: Vec<String>, shared_with: Vec<String> } [level 7],
         /// Removes a network that nothing uses.
         RemoveNetwork { network: NetworkId },
         /// Replaces the default network, which must be unused, with this network.
@@ -221,6 +237,9 @@ declare! {
         /// Assigns a pending task to a node, which must be ready and active. No other task may hold the named
         /// resources that it claims there.
         Assign { task: TaskId, node: NodeId, claims: ResourceClaims },
+        /// Stops tasks with a lower priority on a node, and holds their resources for a pending task. Without a node,
+        /// it releases what is held.
+        Preempt { task: TaskId, node: Option<NodeId>, victims: Vec<TaskId> } [level 7],
         /// Records why a task is waiting; the note is empty if nothing blocks the task.
         Note { task: TaskId, note: String, reason: Option<PendingReason> [level 7] },
         /// Changes the desired state of a task. Moving backwards is stale.
@@ -240,13 +259,15 @@ declare! {
 values!(Object, RequestId);
 
 impl Change {
-    /// Whether the change creates an object, and so consumes the next object number.
+    /// Whether the change creates an object, and so consumes the next object number, or likewise consumes a
+    /// namespace's sequence.
     pub fn creates_object(&self) -> bool {
         matches!(
             self,
             Self::CreateNode(_)
                 | Self::CreateService(_)
                 | Self::StartCronRun { .. }
+                | Self::TouchNamespace { .. }
                 | Self::CreateNetwork(_)
                 | Self::ReplaceDefaultNetwork(_)
                 | Self::CreateTask(_)
@@ -263,9 +284,10 @@ impl Change {
             Self::UpdateService { service, .. }
             | Self::SetPending { service, .. }
             | Self::RemoveService { service, .. } => Some(service.0),
-            Self::UpdateNetwork { network, .. } => Some(network.0),
+            Self::UpdateNetwork { network, .. } | Self::ShareNetwork { network, .. } => Some(network.0),
             Self::UpdateContent { content, .. } | Self::RemoveContent { content, .. } => Some(content.0),
             Self::SetTokens { .. }
+            | Self::SetUnlockKey { .. }
             | Self::SetSettings { .. }
             | Self::SetLevel { .. }
             | Self::BeginRotation { .. }

@@ -2,7 +2,9 @@
 //!
 //! Its maps are persistent data structures, so a clone is a snapshot and costs almost nothing.
 
+mod accounts;
 mod apply;
+mod audit;
 mod backups;
 mod certificates;
 mod change;
@@ -12,10 +14,12 @@ pub mod events;
 mod gateways;
 mod indexes;
 mod level;
+mod namespaces;
 mod releases;
 mod requests;
 mod response;
 mod snapshot;
+mod subset;
 mod tables;
 mod volumes;
 
@@ -25,6 +29,7 @@ pub use contents::UNREFERENCED_PAYLOAD_TTL;
 pub use requests::{ParseRequestIdError, REQUEST_RETENTION, RETAINED_REQUESTS_MAX, RequestCache, RequestId};
 pub use response::RequestResult;
 pub use snapshot::Snapshot;
+pub(crate) use subset::Replacement;
 
 use crate::ids::*;
 use crate::model::*;
@@ -60,6 +65,8 @@ macro_rules! define {
             // Indexes, which are derived from the fields above.
             tasks_by_service: OrdMap<ServiceId, TaskMap>,
             unplaced: TaskMap,
+            /// The numbers of audit records for allowed and for denied requests.
+            audit_counts: [u64; 2],
             tasks_by_node: OrdMap<NodeId, OrdSet<TaskId>>,
             service_names: OrdMap<String, ServiceId>,
             network_names: OrdMap<String, NetworkId>,
@@ -316,6 +323,7 @@ impl State {
             && self.networks.ptr_eq(&other.networks)
             && self.contents.ptr_eq(&other.contents)
             && self.certificates.ptr_eq(&other.certificates)
+            && self.namespaces.ptr_eq(&other.namespaces)
             && self.cron_jobs.ptr_eq(&other.cron_jobs)
             && self.backup_policies.ptr_eq(&other.backup_policies)
             && self.cluster_volumes.ptr_eq(&other.cluster_volumes);

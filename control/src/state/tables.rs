@@ -31,6 +31,12 @@ macro_rules! each_table {
             cron_jobs: String => CronJob [record CronJob] [key name],
             /// The backup policies, by volume. The cluster's has the empty name.
             backup_policies: String => BackupPolicy [record BackupPolicy] [key volume],
+            /// The namespaces, by name. `default` is only among them once it was changed.
+            namespaces: String => Namespace [record Namespace] [key name],
+            /// All users, groups and API tokens, by key.
+            accounts: String => Account [record Account] [key key],
+            /// The latest records of the audit log: first the allowed requests, then the denied ones.
+            audit_records: (bool, u64) => AuditRecord [record AuditRecord] [put put_audit_record],
             /// All services, by id.
             services: ServiceId => Service [record Service] [put put_service],
             /// All tasks, by id.

@@ -275,6 +275,6 @@ fn resolving_a_caller_among_a_thousand_grants_takes_two_microseconds() {
         start.elapsed() / 1000
     };
     let best = (0..50).map(round).min().unwrap();
-    say!("{best:?} per call");
+    println!("{best:?} per call");
     assert!(best <= Duration::from_micros(2));
 }

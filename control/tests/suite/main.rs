@@ -7,6 +7,11 @@ macro_rules! say {
     };
 }
 
+mod accounts;
+mod host_access;
+mod namespaces;
+mod preemption;
+mod quotas;
 mod backups;
 mod behaviours;
 mod blocking;

@@ -1,6 +1,9 @@
 //! The gRPC handlers. Each parses the request, proposes a change and responds. Access is checked earlier, in
 //! `rpc::access`. Validation rules are in `control::admission`, where they can be tested without a server.
 
+mod accounts;
+mod audit;
+pub mod autolock;
 mod backup;
 mod backups;
 pub mod builds;
@@ -14,15 +17,18 @@ mod doctor;
 mod dry_run;
 mod events;
 mod fan_out;
-mod hidden;
+mod image_checks;
 mod image_digests;
 mod images;
 mod insight;
 pub mod join;
 pub mod local;
+mod local_access;
 mod local_tasks;
 mod logins;
 mod logs;
+mod namespaces;
+mod network_shares;
 mod pools;
 pub mod port;
 mod problems;

@@ -1,6 +1,7 @@
 //! Renders and parses objects in the Docker API's JSON format, which `inspect` and `--format json` also print. Field
 //! names match what Docker tools expect, and are stable: fields can be added, but not renamed or removed.
 
+pub mod audit;
 pub mod container;
 pub mod container_id;
 pub mod content;

@@ -1,8 +1,9 @@
-//! Exports metrics, events and rollouts every minute to a user-configured OpenTelemetry endpoint.
+//! Exports metrics, events, audit records and rollouts every minute to a user-configured OpenTelemetry endpoint.
 //!
 //! Nothing is queued. After a failed export, events and rollouts are read again from the cluster's memory, and that
 //! minute's metrics are dropped.
 
+mod audit;
 mod endpoint;
 mod events;
 mod measured;
@@ -16,6 +17,7 @@ pub use endpoint::OtlpEndpoint;
 use super::MetricsSnapshot;
 use super::cluster::is_leader;
 use crate::Metrics;
+use audit::AuditCursor;
 use anyhow::{Context, Result};
 use futures_util::future::LocalBoxFuture;
 use prost::Message as _;
@@ -40,9 +42,10 @@ async fn export(endpoint: OtlpEndpoint, daemon: PathBuf) {
     let mut rounds = interval_at(Instant::now() + EXPORT_INTERVAL, EXPORT_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut progress = ExportProgress { since_ms: now_ms(), is_failing: false };
+    let mut audit = AuditCursor::default();
     loop {
         rounds.tick().await;
-        let result = export_once(&metrics, &endpoint, progress.since_ms).await;
+        let result = export_once(&metrics, &endpoint, progress.since_ms, &mut audit).await;
         match progress.record_result(result) {
             Some(ExportChange::Fails(error)) => {
                 tracing::warn!(error, "OTLP export failed; retrying every minute");
@@ -82,9 +85,10 @@ impl ExportProgress {
 
 /// Sends the metrics, and on the leader also the events and rollouts since `since_ms`. Returns the `since_ms` for the
 /// next export.
-async fn export_once(metrics: &Metrics, endpoint: &OtlpEndpoint, since_ms: u64) -> Result<u64> {
+async fn export_once(metrics: &Metrics, endpoint: &OtlpEndpoint, since_ms: u64, audit: &mut AuditCursor) -> Result<u64> {
     let facts = MetricsSnapshot::collect(metrics).await?;
     endpoint.send("metrics", measured::metrics(&facts).encode_to_vec()).await?;
+    audit.export(metrics, endpoint, &facts.status).await?;
     if !is_leader(&facts.status) {
         // The previous leader may have sent nothing since its last round. If this node becomes the leader, some events
         // are sent twice, but none are lost.

@@ -1,5 +1,15 @@
 //! Real daemons in network sandboxes. All modules share one test binary, because each takes seconds to build.
 
+mod access_routes;
+mod audit;
+mod autolock;
+mod host_access;
+mod isolation;
+mod logins;
+mod namespaces;
+mod private_images;
+mod quotas;
+mod teams;
 mod acme;
 mod builds;
 mod cluster_backups;

@@ -1,11 +1,14 @@
 //! Applies proposals to the state atomically.
 
+mod accounts;
+mod autolock;
 mod backups;
 mod certificates;
 mod clock;
 mod contents;
 mod cron;
 mod gateways;
+mod namespaces;
 mod nodes;
 mod reason;
 mod releases;
@@ -74,6 +77,13 @@ impl Transaction {
             Change::SetTokens { version, tokens } => {
                 self.update_cluster(*version, |cluster| cluster.tokens = tokens.clone())
             }
+            Change::SetUnlockKey { version, key, key_id } => self.update_cluster(*version, |cluster| {
+                (cluster.unlock_key, cluster.unlock_key_id) = (key.clone(), key_id.clone());
+            }),
+            Change::NoteLock { node, key_id } => {
+                self.record_lock(*node, key_id);
+                Ok(())
+            }
             Change::SetSettings { version, settings } => {
                 self.update_cluster(*version, |cluster| cluster.settings = settings.clone())
             }
@@ -103,6 +113,15 @@ impl Transaction {
             Change::StartCronRun { name, number, run } => self.start_cron_run(name, *number, run),
             Change::SetBackupPolicy { volume, version, policy } => {
                 self.set_backup_policy(volume, *version, policy.as_deref())
+            }
+            Change::TouchNamespace { name, sequence } => self.touch_namespace(name, *sequence),
+            Change::SetNamespace { name, version, namespace } => {
+                self.set_namespace(name, *version, namespace.as_deref())
+            }
+            Change::SetAccount { key, version, account } => self.set_account(key, *version, account.as_deref()),
+            Change::Audit(record) => {
+                self.state.append_audit_record(record, self.index, self.proposed_at);
+                Ok(())
             }
             Change::SetVolume { name, version, volume, restart } => {
                 self.set_volume(name, *version, volume.as_deref(), *restart)
@@ -169,6 +188,9 @@ impl Transaction {
                 self.update_network(*network, *version, *isolated)
             }
             Change::RemoveNetwork { network } => self.remove_network(*network),
+            Change::ShareNetwork { network, version, offered_to, shared_with } => {
+                self.share_network(*network, *version, offered_to, shared_with)
+            }
             Change::ReplaceDefaultNetwork(network) => self.replace_default_network(network),
             Change::SetGateway { node, network, address } => self.set_gateway(*node, *network, *address),
             Change::AddPayload(payload) => self.add_payload(payload),
@@ -194,6 +216,7 @@ impl Transaction {
             Change::CreateTask(task) => self.create_task(task),
             Change::Allocate { task, addresses } => self.allocate(*task, addresses),
             Change::Assign { task, node, claims } => self.assign_task(*task, *node, claims),
+            Change::Preempt { task, node, victims } => self.preempt(*task, *node, victims),
             Change::Note { task, note, reason } => self.set_pending_reason(*task, note, *reason),
             Change::SetDesired { task, desired } => self.set_desired(*task, *desired),
             Change::UpdateInPlace { task, spec_version } => self.update_in_place(*task, *spec_version),

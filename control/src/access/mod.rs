@@ -1,0 +1,11 @@
+//! Who may do what. A [`Caller`] has grants, each [`Action`] needs a role, and reads are served from a [`view`] of the
+//! state that contains only what the caller may see.
+
+mod action;
+mod caller;
+mod masking;
+mod view;
+
+pub use action::Action;
+pub use caller::Caller;
+pub use view::{ViewKey, unmasked_view, view};

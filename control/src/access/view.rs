@@ -1,0 +1,112 @@
+//! The part of the state that a caller may see. Handlers read only this, so they cannot reveal anything else.
+
+use super::{Caller, masking};
+use crate::certificates::certificate_name;
+use crate::http::routed_services;
+use crate::model::problem_kind::Kind;
+use crate::model::{ALL_NAMESPACES, Cluster, Grant, IdentityKind, Labels, Network, Node};
+use crate::state::events::{Event, Subject};
+use crate::state::{Replacement, State};
+use std::sync::Arc;
+
+/// The node conditions whose messages never name a service, volume or network.
+const GENERAL_CONDITIONS: [Kind; 5] = [Kind::Disk, Kind::Overlay, Kind::Kernel, Kind::Cgroup, Kind::Clock];
+
+/// Callers with equal keys have equal views of a state.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ViewKey(IdentityKind, Option<String>, Vec<Grant>);
+
+impl ViewKey {
+    /// The key of a caller's views.
+    pub fn new(caller: &Caller) -> Self {
+        Self(caller.identity.kind, caller.scope.clone(), caller.grants().to_vec())
+    }
+}
+
+/// The objects that a caller may see, with the values masked that it may not.
+pub fn view(state: &Arc<State>, caller: &Caller) -> Arc<State> {
+    if caller.is_cluster_admin() && caller.sees_everything() {
+        return state.clone();
+    }
+    let mut view = unmasked_view(state, caller);
+    for replacement in masking::replacements(&view, caller) {
+        view.replace(replacement);
+    }
+    Arc::new(view)
+}
+
+/// The objects that a caller may see, with all their values.
+pub fn unmasked_view(state: &State, caller: &Caller) -> State {
+    let mut view = if caller.sees_everything() { state.without_accounts() } else { select(state, caller) };
+    if let Some(cluster) = state.cluster().filter(|_| !caller.is_cluster_admin()) {
+        view.replace(Replacement::Cluster(Arc::new(without_keys(Cluster::clone(cluster)))));
+    }
+    view
+}
+
+fn select(state: &State, caller: &Caller) -> State {
+    let is_global = caller.role_in(ALL_NAMESPACES).is_some();
+    // The cluster's backup policy has the empty name.
+    let sees = |name: &str| if name.is_empty() { is_global } else { caller.sees(name) };
+    let mut objects = state.named_objects(&sees);
+    objects.namespaces = state.namespaces().filter(|it| caller.role_in(&it.name).is_some()).cloned().collect();
+    objects.networks.extend(state.networks().filter_map(|network| shared_network(network, caller)));
+    objects.events = state.events().filter(|it| sees_event(it, is_global, &sees)).cloned().collect();
+    if !is_global {
+        objects.nodes.iter_mut().for_each(remove_object_names);
+    }
+    let mut view = state.with_only(objects);
+    if state.certificates().next().is_some() {
+        let routes = routed_services(&view).into_iter().flat_map(|routed| routed.routes);
+        let hosts = routes.filter_map(|route| certificate_name(&route)).collect();
+        view.copy_certificates(state, hosts);
+    }
+    view
+}
+
+/// A network of another namespace, if it is shared with one that the caller sees.
+fn shared_network(network: &Network, caller: &Caller) -> Option<Arc<Network>> {
+    if caller.sees(&network.name) || !network.shared_with.iter().any(|it| caller.sees_namespace(it)) {
+        return None;
+    }
+    let mut network = Network { labels: Labels::new(), declaration: None, ..network.clone() };
+    network.offered_to.retain(|it| caller.sees_namespace(it));
+    network.shared_with.retain(|it| caller.sees_namespace(it));
+    Some(Arc::new(network))
+}
+
+fn sees_event(event: &Event, is_global: bool, sees: &dyn Fn(&str) -> bool) -> bool {
+    match event.subject {
+        // Its attributes name the hosts of certificates.
+        Subject::Swarm => is_global,
+        Subject::Node(_) => true,
+        Subject::Backup => sees(event.attributes.iter().find(|it| it.0 == "volume").map_or("", |it| &it.1)),
+        Subject::Service(_)
+        | Subject::Network(_)
+        | Subject::Content { .. }
+        | Subject::CronJob
+        | Subject::Task { .. } => sees(&event.name),
+    }
+}
+
+fn remove_object_names(node: &mut Arc<Node>) {
+    let description = &node.description;
+    if node.conditions.is_empty() && description.warnings.is_empty() && description.panic_warning.is_empty() {
+        return;
+    }
+    let node = Arc::make_mut(node);
+    node.conditions.retain(|it| GENERAL_CONDITIONS.iter().any(|kind| kind.word() == it.kind));
+    // The scheduler needs this condition, but its message may name an image.
+    let disks = node.conditions.iter_mut().filter(|it| it.kind == Kind::Disk.word());
+    disks.filter(|it| it.message.contains("image")).for_each(|it| it.message = "a disk is nearly full".into());
+    node.description.warnings.clear();
+    node.description.panic_warning.clear();
+}
+
+fn without_keys(mut cluster: Cluster) -> Cluster {
+    let current = [&mut cluster.ca_key_pem, &mut cluster.tokens.worker, &mut cluster.tokens.manager];
+    let next = cluster.rotation.iter_mut().flat_map(|it| [&mut it.key_pem, &mut it.tokens.worker, &mut it.tokens.manager]);
+    current.into_iter().chain(next).chain(&mut cluster.unlock_key).for_each(|key| key.0.clear());
+    cluster.settings.access.oidc = None;
+    cluster
+}

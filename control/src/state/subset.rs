@@ -1,0 +1,98 @@
+//! Copies of the state from which objects or values are left out. They serve reads, and no proposal is ever based on
+//! them.
+
+use super::events::Event;
+use super::{Snapshot, State};
+use crate::ids::PayloadId;
+use crate::model::{BackupPolicy, Cluster, CronJob, Release, Service, Task, VolumeReport};
+use imbl::OrdMap;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// A replacement for the object with the same key. It must not differ in any indexed field.
+pub(crate) enum Replacement {
+    Cluster(Arc<Cluster>),
+    Service(Arc<Service>),
+    Task(Arc<Task>),
+    CronJob(Arc<CronJob>),
+    Release(Arc<Release>),
+    BackupPolicy(Arc<BackupPolicy>),
+    /// The event at this position.
+    Event(usize, Arc<Event>),
+}
+
+impl State {
+    /// The cluster, its nodes, and the objects with a name that `keeps` accepts. Namespaces, certificates, events,
+    /// accounts and audit records are left out, because their visibility follows other rules.
+    pub(crate) fn named_objects(&self, keeps: &dyn Fn(&str) -> bool) -> Snapshot {
+        let (contents, hidden): (Vec<_>, Vec<_>) = self.contents().cloned().partition(|it| keeps(&it.name));
+        let hidden: BTreeSet<PayloadId> =
+            hidden.iter().flat_map(|it| it.versions.values()).map(|version| version.payload).collect();
+        let services = self.tasks_by_service.values();
+        let tasks = services.filter(|tasks| tasks.values().next().is_some_and(|it| keeps(&it.service_name)));
+        let report = |report: &Arc<VolumeReport>| {
+            let copies = report.copies.iter().filter(|it| keeps(&it.name)).cloned().collect();
+            Arc::new(VolumeReport { node: report.node, copies })
+        };
+        let names = |names: &BTreeSet<String>| Arc::new(names.iter().filter(|it| keeps(it)).cloned().collect());
+        // There is no `..`, so that a new table needs a decision here.
+        Snapshot {
+            index: self.index,
+            clock: self.clock,
+            next_number: self.next_number,
+            next_raft: self.next_raft,
+            cluster: self.cluster.clone(),
+            nodes: self.nodes().cloned().collect(),
+            networks: self.networks().filter(|it| keeps(&it.name)).cloned().collect(),
+            payloads: self.payloads().filter(|it| !hidden.contains(&it.id)).cloned().collect(),
+            contents,
+            certificates: Vec::new(),
+            releases: self.releases().filter(|it| keeps(&it.set.owner)).cloned().collect(),
+            cluster_volumes: self.cluster_volumes().filter(|it| keeps(&it.name)).cloned().collect(),
+            volume_reports: self.volume_reports().map(report).collect(),
+            cron_jobs: self.cron_jobs().filter(|it| keeps(&it.name)).cloned().collect(),
+            backup_policies: self.backup_policies().filter(|it| keeps(&it.volume)).cloned().collect(),
+            namespaces: Vec::new(),
+            accounts: Vec::new(),
+            audit_records: Vec::new(),
+            services: self.services().filter(|it| keeps(&it.spec.name)).cloned().collect(),
+            tasks: tasks.flat_map(|tasks| tasks.values().cloned()).collect(),
+            removed_nodes: self.removed_nodes.iter().map(|(id, at)| (*id, *at)).collect(),
+            volumes: self.volumes().map(|(node, all)| (node, names(all))).collect(),
+            gateways: self.gateway_addresses().collect(),
+            requests: Vec::new(),
+            events: Vec::new(),
+            forgotten: self.forgotten,
+        }
+    }
+
+    /// A state with these objects, which recognizes the same retried requests as this one.
+    pub(crate) fn with_only(&self, objects: Snapshot) -> Self {
+        Self { requests: self.requests.clone(), ..Self::restore(objects) }
+    }
+
+    /// Adds the certificates that `whole` has for these hosts.
+    pub(crate) fn copy_certificates(&mut self, whole: &Self, hosts: Vec<String>) {
+        self.certificates.extend(hosts.into_iter().filter_map(|host| {
+            let certificate = whole.certificate(&host)?.clone();
+            Some((host, certificate))
+        }));
+    }
+
+    /// The state without its accounts and audit records.
+    pub(crate) fn without_accounts(&self) -> Self {
+        Self { accounts: OrdMap::new(), audit_records: OrdMap::new(), ..self.clone() }
+    }
+
+    pub(crate) fn replace(&mut self, replacement: Replacement) {
+        match replacement {
+            Replacement::Cluster(cluster) => self.cluster = Some(cluster),
+            Replacement::Service(it) => drop(self.services.insert(it.id, it)),
+            Replacement::Task(task) => self.put_task(task),
+            Replacement::CronJob(it) => drop(self.cron_jobs.insert(it.name.clone(), it)),
+            Replacement::Release(it) => drop(self.releases.insert((it.set.owner.clone(), it.number), it)),
+            Replacement::BackupPolicy(it) => drop(self.backup_policies.insert(it.volume.clone(), it)),
+            Replacement::Event(position, event) => drop(self.events.set(position, event)),
+        }
+    }
+}

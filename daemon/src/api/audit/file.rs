@@ -1,0 +1,65 @@
+//! Appends the cluster's audit records to a manager's `audit-file`. The file is opened for each batch, so it can be
+//! rotated at any time. A cursor in the state directory lets a restarted daemon catch up.
+
+use super::RETRY_DELAY;
+use crate::member::Member;
+use rswarm_control::model::NodeCondition;
+use rswarm_control::problems::Kind;
+use rswarm_formats::docker::audit::json_line;
+use std::io;
+use std::path::Path;
+use tokio::fs;
+use tokio::io::AsyncWriteExt;
+
+/// Writes each record at least once, while this node is a manager.
+pub(super) async fn write(member: &Member) {
+    let config = &member.host_services().config;
+    let Some(path) = &config.audit_file else { return };
+    let (cursor, cluster) = (config.state_dir.join("audit-cursor"), format!("{} ", member.identity().cluster));
+    let saved = fs::read_to_string(&cursor).await.unwrap_or_default();
+    let mut written: u64 = saved.strip_prefix(&cluster).and_then(|it| it.parse().ok()).unwrap_or(0);
+    let mut is_writable = false;
+    loop {
+        if let Some(state) = member.manager().map(|manager| manager.cluster().state()) {
+            let records = state.audit_records_after(written);
+            if !records.is_empty() || !is_writable {
+                let lines: String = records.iter().map(|record| json_line(record)).collect();
+                let result = append(path, &lines).await;
+                is_writable = result.is_ok();
+                member.set_conditions("audit-file", Vec::from_iter(result.err().map(|it| condition(path, &it))));
+            }
+            if let Some(last) = records.last().filter(|_| is_writable) {
+                written = last.sequence;
+                // Without the cursor, the next daemon only repeats records.
+                let _ = fs::write(&cursor, format!("{cluster}{written}")).await;
+            }
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn append(path: &Path, lines: &str) -> io::Result<()> {
+    let mut file = fs::OpenOptions::new().append(true).create(true).mode(0o600).open(path).await?;
+    let before = file.metadata().await?;
+    let result = async {
+        file.write_all(lines.as_bytes()).await?;
+        file.flush().await?;
+        if before.is_file() { file.sync_data().await } else { Ok(()) }
+    }
+    .await;
+    if result.is_err() {
+        // A full disk must not leave half a line.
+        let _ = file.set_len(before.len()).await;
+    }
+    result
+}
+
+fn condition(path: &Path, error: &io::Error) -> NodeCondition {
+    NodeCondition {
+        kind: Kind::Host.to_string(),
+        message: format!("cannot write the audit file {}: {error}", path.display()),
+        fix: "make the file writable, or change audit-file in the configuration".into(),
+        peer: None,
+        since: Default::default(),
+    }
+}

@@ -1,0 +1,149 @@
+//! Translates between the short names of a client that has selected a namespace, and stored names. It works on encoded
+//! messages, so one function serves all RPCs. `build/names.rs` lists the fields.
+//!
+//! No permission depends on this: a name that is not translated refers to the namespace `default`.
+
+use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
+use rswarm_control::model::{DEFAULT_NAMESPACE, local_name};
+
+include!(concat!(env!("OUT_DIR"), "/names.rs"));
+
+/// The largest request message, in bytes: more than any server accepts.
+pub const REQUEST_BYTES_MAX: usize = 16 << 20;
+
+/// An RPC.
+#[derive(Debug)]
+pub struct Method {
+    /// Its HTTP path.
+    pub path: &'static str,
+    /// The names in its requests.
+    pub request: Layout,
+    /// The names in its responses.
+    pub response: Layout,
+}
+
+/// The fields of a message that contain names, by number.
+pub type Layout = &'static [(u32, Field)];
+
+/// A field that contains names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Field {
+    /// A name or an ID. In a response, it may follow a kind, as in `service web`.
+    Name,
+    /// A name that the daemon generates if it is empty. It then becomes the namespace's prefix alone.
+    Generated,
+    /// A name that may be in another namespace, so that a response must spell out `default/`.
+    Shared,
+    /// A nested message.
+    Message(Layout),
+}
+
+/// Which way a message travels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    /// From the client: names get the namespace's prefix, unless they have one.
+    Request,
+    /// To the client: names lose the namespace's prefix.
+    Response,
+}
+
+/// Translates the names in a message. Returns `None` if it is malformed, or a request that becomes too large.
+pub fn translate(mut message: &[u8], layout: Layout, namespace: &str, direction: Direction) -> Option<Vec<u8>> {
+    let mut output = Vec::with_capacity(message.len());
+    if direction == Direction::Request {
+        // An empty string is not encoded. If the field does follow, its later value wins.
+        for (number, _) in layout.iter().filter(|(_, field)| *field == Field::Generated) {
+            put(&mut output, *number, format!("{namespace}/").as_bytes());
+        }
+    }
+    while !message.is_empty() {
+        let start = message;
+        let (number, wire_type) = decode_key(&mut message).ok()?;
+        let length = match wire_type {
+            WireType::Varint => decode_varint(&mut message).map(|_| 0).ok()?,
+            WireType::ThirtyTwoBit => 4,
+            WireType::SixtyFourBit => 8,
+            WireType::LengthDelimited => decode_varint(&mut message).ok()?.try_into().ok()?,
+            WireType::StartGroup | WireType::EndGroup => return None,
+        };
+        let value;
+        (value, message) = message.split_at_checked(length)?;
+        match layout.iter().find(|it| it.0 == number && wire_type == WireType::LengthDelimited) {
+            None => output.extend_from_slice(&start[..start.len() - message.len()]),
+            Some((_, Field::Message(inner))) => put(&mut output, number, &translate(value, inner, namespace, direction)?),
+            Some((_, field)) => {
+                let name = translate_name(str::from_utf8(value).ok()?, *field, namespace, direction);
+                put(&mut output, number, name.as_bytes());
+            }
+        }
+        if direction == Direction::Request && output.len() > REQUEST_BYTES_MAX {
+            return None;
+        }
+    }
+    Some(output)
+}
+
+fn translate_name(name: &str, field: Field, namespace: &str, direction: Direction) -> String {
+    let is_short = local_name(name) == name && (!name.is_empty() || field == Field::Generated);
+    match direction {
+        Direction::Request if is_short => format!("{namespace}/{name}"),
+        Direction::Request => name.to_owned(),
+        Direction::Response if is_short && field == Field::Shared => format!("{DEFAULT_NAMESPACE}/{name}"),
+        Direction::Response => {
+            let parts = name.split_inclusive(' ');
+            parts.map(|part| part.strip_prefix(namespace).and_then(|it| it.strip_prefix('/')).unwrap_or(part)).collect()
+        }
+    }
+}
+
+fn put(output: &mut Vec<u8>, number: u32, value: &[u8]) {
+    encode_key(number, WireType::LengthDelimited, output);
+    encode_varint(value.len() as u64, output);
+    output.extend_from_slice(value);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::v1 as pb;
+    use prost::Message;
+
+    fn in_shop<M: Message + Default>(message: &M, layout: Layout, direction: Direction) -> M {
+        let bytes = translate(&message.encode_to_vec(), layout, "shop", direction).expect("it is well-formed");
+        M::decode(&bytes[..]).expect("it still is")
+    }
+
+    fn create(name: &str, networks: [&str; 2]) -> pb::CreateServiceRequest {
+        let labels = [("name".to_owned(), "shop/web".to_owned())].into();
+        let spec = Some(pb::ServiceSpec { name: name.into(), labels, ..Default::default() });
+        pb::CreateServiceRequest { spec, networks: networks.map(String::from).into(), ..Default::default() }
+    }
+
+    #[test]
+    fn short_names_in_a_request_get_the_prefix() {
+        for (name, stored) in [("web", "shop/web"), ("", "shop/"), ("shop/web", "shop/web")] {
+            let sent = in_shop(&create(name, ["back", "default/edge"]), CREATESERVICEREQUEST, Direction::Request);
+            assert_eq!(sent, create(stored, ["shop/back", "default/edge"]));
+        }
+    }
+
+    #[test]
+    fn a_response_has_prefixes_only_for_other_namespaces() {
+        for (stored, shown) in [("shop/back", "back"), ("shops/back", "shops/back"), ("edge", "default/edge")] {
+            let network = pb::Network { name: stored.into(), ..Default::default() };
+            assert_eq!(in_shop(&network, NETWORK, Direction::Response).name, shown);
+        }
+    }
+
+    #[test]
+    fn a_damaged_message_is_rejected_or_stays_as_valid_as_it_was() {
+        let bytes = create("web", ["back", "front"]).encode_to_vec();
+        let is_valid = |bytes: &[u8]| pb::CreateServiceRequest::decode(bytes).is_ok();
+        for (position, byte) in (0..bytes.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
+            let mut damaged = bytes.clone();
+            damaged[position] = byte;
+            let translated = translate(&damaged, CREATESERVICEREQUEST, "shop", Direction::Request);
+            assert!(translated.is_none_or(|it| is_valid(&it) == is_valid(&damaged)), "{damaged:?}");
+        }
+    }
+}
