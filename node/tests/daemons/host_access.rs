@@ -64,13 +64,8 @@ fn every_front_end_denies_host_access_to_an_editor() {
             "security_opt: [seccomp=unconfined]".into(),
             container("Privileges", json!({"Seccomp": {"Mode": "unconfined"}})),
         ),
-        (
-            "privileged",
-            "--privileged".into(),
-            "privileged: true".into(),
-            container("Privileged", json!(true)),
-        ),
-        ("host-pid", "--pid host".into(), "pid: host".into(), container("HostPID", json!(true))),
+        ("privileged", String::new(), "privileged: true".into(), container("Privileged", json!(true))),
+        ("host-pid", String::new(), "pid: host".into(), container("HostPID", json!(true))),
         (
             "host-network",
             "--network host".into(),
@@ -82,7 +77,9 @@ fn every_front_end_denies_host_access_to_an_editor() {
     let volumes = format!("volumes: {{disk: {{driver_opts: {{type: none, o: bind, device: '{host}'}}}}}}");
     for (kind, flags, key, task) in cases {
         let expected = format!("--allow-host-access {kind}");
-        for command in ["service create -d", "service create --dry-run", "cron create --schedule @daily"] {
+        let commands = ["service create -d", "service create --dry-run", "cron create --schedule @daily"];
+        // Some settings have no flag.
+        for command in commands.iter().filter(|_| !flags.is_empty()) {
             assert_denied(
                 &run(node, editor, &format!("{command} --name web {flags} rswarm/demo")),
                 &expected,
@@ -112,6 +109,8 @@ fn every_front_end_denies_host_access_to_an_editor() {
         serde_json::from_str(&docker_as(node, &operator, "GET", "/services/late", "").1).expect("JSON");
     let path = format!("/services/late/update?version={}", late["Version"]["Index"]);
     late["Spec"]["Mode"]["Replicated"]["Replicas"] = 1.into();
+    // The Docker CLI adds the tag.
+    late["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"] = "rswarm/demo:latest".into();
     let (status, error) = docker_as(node, &operator, "POST", &path, &late["Spec"].to_string());
     assert_eq!(status, 200, "{error}");
     node.until("the node rejects the volume", |node| {
@@ -137,7 +136,7 @@ fn an_editor_backs_up_a_volume_until_its_service_has_host_access() {
     fs::write(format!("{host}/row"), "1").expect("a file");
     let lines = [
         format!("cp {host}/row db.1:/data/row"),
-        format!("volume backup set data --to node:{}", nodes[1].name),
+        format!("volume backup set data --to node:{}", nodes[1].node_id()),
         "volume backup run data".into(),
         "volume backup verify data -- /rswarm --version".into(),
         "volume restore data latest --as copy".into(),
