@@ -118,7 +118,16 @@ fn containers() -> Containers {
         node: "n1".into(),
         hostname: "one".into(),
         http: Some(requests()),
-        namespace_usage: Default::default(),
+        namespace_usage: [(
+            "shop".into(),
+            pb::NamespaceUse {
+                cpu_seconds: 1.0,
+                reserved_cpu_seconds: 2.0,
+                memory_byte_seconds: 3.0,
+                reserved_memory_byte_seconds: 4.0,
+            },
+        )]
+        .into(),
     };
     Containers::read(response).unwrap_or_else(|failure| panic!("{failure}"))
 }
@@ -160,8 +169,14 @@ fn cluster() -> Cluster {
         tasks,
         cron_jobs: vec![cron_job()],
         backups: backups(),
-        namespaces: Vec::new(),
+        namespaces: vec![namespace()],
     }
+}
+
+fn namespace() -> pb::NamespaceStatus {
+    let quota = [("cpu".into(), 2_000_000_000)].into();
+    let namespace = Some(pb::Namespace { name: "shop".into(), quota, ..Default::default() });
+    pb::NamespaceStatus { namespace, used: [("cpu".into(), 1_000_000_000)].into() }
 }
 
 fn cron_job() -> CronJob {

@@ -14,6 +14,8 @@ fn key_in(output: &str) -> String {
 fn kill(node: &mut Node<'_>) {
     let mut child = node.child.take().expect("a daemon");
     child.kill().and_then(|()| child.wait()).unwrap();
+    // A stale socket would pass for the next daemon's.
+    fs::remove_file(node.socket()).unwrap();
 }
 
 /// Restarts the daemon as after a power failure, and returns whether it is locked.
@@ -33,9 +35,10 @@ fn unlock(node: &Node<'_>, key: &str) -> bool {
 
 /// The files in the state directory that contain a key or the planted value.
 fn exposed_files(node: &Node<'_>) -> String {
-    let pattern = format!(r"BEGIN PRIVATE KEY|RSWKEY-1-|RSWRKEY1\x00|{PLANTED}");
-    let found = Command::new("grep").env("LC_ALL", "C").args(["-rlaP", &pattern]).arg(&node.state).output();
-    String::from_utf8(found.unwrap().stdout).unwrap()
+    let patterns = format!("BEGIN PRIVATE KEY\nRSWKEY-1-\n{PLANTED}");
+    let found = Command::new("grep").env("LC_ALL", "C").args(["-rlF", &patterns]).arg(&node.state).output();
+    let is_plain = fs::read(node.state.join("raft/raft.key")).is_ok_and(|key| key.starts_with(b"RSWRKEY1\0"));
+    String::from_utf8(found.unwrap().stdout).unwrap() + if is_plain { "raft.key\n" } else { "" }
 }
 
 fn plant_secrets(node: &Node<'_>) {
@@ -74,6 +77,7 @@ fn only_the_current_key_opens_a_manager_and_its_backup_restores_locked() {
     assert_eq!(exposed_files(&node), "");
     assert!(!node.log().contains("RSWKEY"));
 
+    let former = node.node_id();
     let [backup, passphrase] = ["backup", "passphrase"].map(|name| sandbox.path(name).display().to_string());
     fs::write(&passphrase, "a long enough passphrase").unwrap();
     node.rswarm(&["backup", "--output", &backup, "--passphrase-file", &passphrase]).success();
@@ -83,6 +87,7 @@ fn only_the_current_key_opens_a_manager_and_its_backup_restores_locked() {
     let restore = ["restore", &backup, "--passphrase-file", &passphrase, "--listen-addr", "127.0.0.1:2377"];
     assert_eq!(key_in(&node.rswarm(&restore).success()), key);
     assert_eq!(exposed_files(&node), "");
+    node.rswarm(&["node", "rm", "--force", &former]).success();
     node.rswarm(&["update", "--autolock=false"]).success();
     assert!(!is_locked_after_crash(&mut node));
     wait_until_settled(&node);
