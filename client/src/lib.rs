@@ -19,7 +19,7 @@ pub use error::Error;
 pub use retrying_channel::{RetryingChannel, SharedResponseAge};
 
 use bytes::Bytes;
-use rswarm_control::model::{BackupPolicy, CronJob};
+use rswarm_control::model::{BackupPolicy, CronJob, local_name};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::accounts_client::AccountsClient;
 use rswarm_proto::v1::audit_client::AuditClient;
@@ -217,7 +217,11 @@ impl Client {
 
     /// The cron job with this name.
     pub async fn cron_job(&mut self, name: &str) -> Result<CronJob> {
-        let found = self.list_cron_jobs(name.to_owned()).await?.into_iter().find(|job| job.name == name);
+        let found = self
+            .list_cron_jobs(name.to_owned())
+            .await?
+            .into_iter()
+            .find(|job| [name, local_name(name)].contains(&job.name.as_str()));
         found.ok_or_else(|| Error::new(Code::NotFound, format!("there is no cron job `{name}`")))
     }
 

@@ -26,7 +26,7 @@ const FIELDS: [(&str, &str); 3] = [
         ChangeVolumeRequest name
         ClusterVolume name
         CompareRequest volume
-        Container owner
+        Container name owner
         Content name
         ContentFile name
         CreateContentRequest name

@@ -47,7 +47,7 @@ fn wrong_commands_and_options_are_found() {
         (
             "x | ssh a rswarm servise ls",
             true,
-            "p:1: unrecognized subcommand 'servise'; some similar subcommands exist: 'secret', 'service'",
+            "p:1: unrecognized subcommand 'servise'; some similar subcommands exist: 'user', 'secret', 'service'",
         ),
         (
             "rswarm service ls --formt json",

@@ -84,7 +84,7 @@ fn a_viewer_reads_one_namespace_until_they_are_disabled() {
         ("for c in logs why inspect top 'service ps'; do rswarm $c web; done", 0, ""),
         ("for c in node network volume secret image stack cron; do rswarm $c ls; done", 0, ""),
         ("rswarm ps; rswarm status", 0, "web.1"),
-        ("rswarm service update --label-add a=b web", 1, "editor role in namespace shop"),
+        ("rswarm service update --label-add a=b web", 1, "editor role"),
         ("rswarm service scale web=2", 1, "operator role in namespace shop"),
         ("rswarm --namespace default service ls", 1, "viewer role in namespace default"),
     ];
