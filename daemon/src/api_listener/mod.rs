@@ -153,6 +153,6 @@ fn outdated_tokens(member: &Member, state: &State) -> Option<NodeCondition> {
     let mut tokens = state.accounts_of(AccountKind::Token).flat_map(|account| &account.token);
     tokens.any(|token| token.ca_hash != ca_hash && !token.has_expired(now)).then(|| {
         let message = "API tokens from before the root CA rotation no longer work";
-        NodeCondition::new(Kind::Certificate, message, "replace or remove them; `rswarm token ls` lists them")
+        NodeCondition::new(Kind::Host, message, "replace or remove them; `rswarm token ls` lists them")
     })
 }
