@@ -64,7 +64,7 @@ fn names_are_those_that_docker_allows() {
     for name in ["a", "db.password", "A_b-c.9", &"x".repeat(64)] {
         assert_eq!(message(SECRET, name), "done", "{name}");
     }
-    for name in ["", ".a", "a-", "a b", "a/b", "é", &"x".repeat(65)] {
+    for name in ["", ".a", "a-", "a b", "a/b/c", "é", &"x".repeat(65)] {
         let message = message(SECRET, name);
         assert!(message.starts_with("Invalid: ") && message.contains("invalid secret name `"), "{message}");
     }

@@ -11,6 +11,7 @@ const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 pub(super) fn parse_spec(from: &mut Fields) -> NetworkSpec {
     // Read-only state of an existing network, and an option of old clients that is always in effect.
     from.skip(&["Id", "Created", "Containers", "Services", "Peers", "Status", "CheckDuplicate"]);
+    from.skip(&["OfferedTo", "SharedWith"]);
     from.accept_only("Driver", &["overlay"]);
     from.accept_only("Scope", &["swarm"]);
     if from.has("EnableIPv4") && !from.boolean("EnableIPv4") {
