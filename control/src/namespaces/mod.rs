@@ -124,8 +124,17 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
 }
 
 fn differs_only_in_mode(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
-    let (mode, spelling) = (before.mode.clone(), before.spelling.clone());
-    ServiceSpec { mode, spelling, ..spec.as_submitted().into_owned() } == *before.as_submitted()
+    let normalize = |spec: &ServiceSpec| {
+        let mut spec =
+            ServiceSpec { mode: before.mode.clone(), spelling: None, ..spec.as_submitted().into_owned() };
+        // `docker service scale` adds the default tag, and sends a resolved digest as part of the name.
+        for container in &mut Arc::make_mut(&mut spec.task).containers {
+            let image = container.pinned_image().replace(":latest@", "@");
+            (container.image, container.image_digest) = (image.trim_end_matches(":latest").to_owned(), None);
+        }
+        spec
+    };
+    normalize(spec) == normalize(before)
 }
 
 /// The spec that a change stores, with the one that it replaces.

@@ -60,3 +60,13 @@ fn a_violating_service_keeps_running_and_can_only_shrink() -> Outcome {
     }
     Ok(())
 }
+
+#[test]
+fn scaling_down_is_allowed_if_the_client_adds_the_default_tag() -> Outcome {
+    let world = &mut cluster(&[]);
+    create(world, web(2, |_| ()))?;
+    configure(world, |it| it.policy.requires_limits = true);
+    let shrink = |image: &str| update(web(1, |task| task.containers[0].image = image.into()));
+    assert_rejected(submit(world, &shrink("demo:2")), "require-limits");
+    submit(world, &shrink("demo:latest"))
+}
