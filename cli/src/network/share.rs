@@ -22,7 +22,7 @@ pub struct Unshare {
 struct Target {
     /// Name, ID or ID prefix; OWNER/NAME for a network of another namespace
     network: String,
-    /// Namespace whose services use the network as guests
+    /// The other namespace
     #[arg(value_name = "NAMESPACE")]
     guest: String,
 }

@@ -260,7 +260,7 @@ fn container(container: &mut ContainerSpec) {
     }
     for (_, file) in profile.content_files_mut() {
         signed(&mut file.version);
-        if file.target == file.name {
+        if file.target == rswarm_control::model::local_name(&file.name) {
             file.target.clear();
         }
         if let OnChange::Signal(name) = &mut file.on_change {

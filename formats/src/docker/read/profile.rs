@@ -5,7 +5,7 @@ use crate::short::{normalize_capability, on_change, parse_host_address};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use rswarm_control::ContentId;
-use rswarm_control::model::{ContentFile, OnChange};
+use rswarm_control::model::{ContentFile, OnChange, local_name};
 use rswarm_control::model::{Device, DnsConfig, LogDriver, RuntimeOptions, Seccomp, Ulimit, Userns};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -124,7 +124,7 @@ fn parse_file_reference(from: &mut Fields, kind: &str) -> ContentFile {
         mode: from.number("Mode").unwrap_or(ContentFile::DEFAULT_MODE),
         ..ContentFile::default()
     });
-    let target = if file.target == name { String::new() } else { file.target.clone() };
+    let target = if file.target == local_name(&name) { String::new() } else { file.target.clone() };
     let (version, on_change) = (from.count("Version").unwrap_or_default(), on_change.unwrap_or_default());
     ContentFile { content, name, version, target, on_change, ..file }
 }
