@@ -2,7 +2,7 @@
 //! private images of a namespace, which never reach a service that can do more than the namespace's editors.
 
 use crate::access::{Action, Caller};
-use crate::admission::{CronAction, OwnedObjects, Request, find_service};
+use crate::admission::{CronAction, OwnedObjects, Request, admit, find_service};
 use crate::host_access;
 use crate::images::{image_namespace, registry_host};
 use crate::model::{
@@ -10,7 +10,8 @@ use crate::model::{
 };
 use crate::namespaces::check_image;
 use crate::rejection::Rejection;
-use crate::state::State;
+use crate::state::{Proposal, State};
+use crate::time::Timestamp;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -64,13 +65,50 @@ pub fn allows_private_images(state: &State, caller: &Caller, spec: &ServiceSpec)
     if namespace == DEFAULT_NAMESPACE {
         return !caller.is_cluster_admin();
     }
-    if caller.grants().iter().all(|grant| grant.namespace == namespace && grant.role <= AccessRole::Editor) {
+    if is_at_most_editor(caller, namespace) {
         return true;
     }
     // Admission has not assigned the sockets yet, so assume the most powerful kind.
     let mut spec = spec.clone();
     Arc::make_mut(&mut spec.task).containers.iter_mut().for_each(|it| it.options.api = ApiSocket::Node);
-    host_access::check_spec(state, &Caller::user("", AccessRole::Editor, namespace), &spec).is_ok()
+    is_open_to_editors(state, &spec)
+}
+
+fn is_at_most_editor(caller: &Caller, namespace: &str) -> bool {
+    caller.grants().iter().all(|grant| grant.namespace == namespace && grant.role <= AccessRole::Editor)
+}
+
+fn is_open_to_editors(state: &State, spec: &ServiceSpec) -> bool {
+    host_access::check_spec(state, &Caller::user("", AccessRole::Editor, namespace_of(&spec.name)), spec)
+        .is_ok()
+}
+
+/// The services of a request that use private images, but can do more than editors once admission has resolved their
+/// networks, volumes and secrets.
+pub fn find_privileged(state: &State, caller: &Caller, request: &mut Request, now: Timestamp) -> Vec<String> {
+    let specs = submitted_specs(state, request).into_iter().map(|(spec, _)| spec);
+    let marked = specs.filter(|spec| spec.task.containers.iter().any(|it| it.uses_private_images));
+    let mut names: Vec<String> = marked.map(|spec| spec.name.clone()).collect();
+    names.retain(|name| {
+        let namespace = namespace_of(name);
+        namespace != DEFAULT_NAMESPACE
+            && caller.can(Action::WriteService, namespace)
+            && !is_at_most_editor(caller, namespace)
+    });
+    if names.is_empty() {
+        return names;
+    }
+    // Admission reports the error.
+    let Ok((changes, _)) = admit(state, request, now) else { return Vec::new() };
+    let mut after = state.clone();
+    if after.apply(state.applied_index() + 1, &Proposal { changes, proposed_at: now }).is_ok() {
+        names.retain(|name| {
+            OwnedObjects::declared_spec(&after, name).is_some_and(|spec| {
+                !is_open_to_editors(&after, spec) && host_access::check_spec(&after, caller, spec).is_ok()
+            })
+        });
+    }
+    names
 }
 
 /// Sets [`ContainerSpec::uses_private_images`], whatever the client has sent. It never changes by itself, because that

@@ -6,11 +6,13 @@ use super::upload_checks;
 use rswarm_containers::image::{Reference, is_builtin};
 use rswarm_control::access::Action;
 use rswarm_control::admission::Request;
-use rswarm_control::image_access::{has_same_image, mark_private_images, submitted_specs};
+use rswarm_control::image_access::{find_privileged, has_same_image, mark_private_images, submitted_specs};
 use rswarm_control::images::retained_images;
 use rswarm_control::model::{ContainerSpec, namespace_of};
+use rswarm_control::state::State;
 use rswarm_control::{namespaces, uploads};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use tonic::Status;
 
 impl Control {
@@ -50,7 +52,36 @@ impl Control {
                 ))
             })?;
         }
+        self.check_privileged_services(&state, operation).await?;
         self.check_upload_owners(operation).await
+    }
+
+    /// Rejects a tag that was resolved to a private image before its service turned out to be privileged.
+    async fn check_privileged_services(&self, state: &State, operation: &mut Request) -> Result<(), Status> {
+        let now = crate::clock::cluster_time_after(state.cluster_time());
+        let privileged = find_privileged(state, self.caller(), operation, now);
+        let mut specs = submitted_specs(state, operation);
+        specs.retain(|(spec, _)| privileged.contains(&spec.name));
+        for (spec, before) in specs {
+            for container in &mut Arc::make_mut(&mut spec.task).containers {
+                let is_unchanged = before
+                    .is_some_and(|it| it.task.containers.iter().any(|it| has_same_image(it, container)));
+                if is_unchanged && container.pinned_image().contains('@') {
+                    continue;
+                }
+                container.uses_private_images = false;
+                if container.image_digest.is_some()
+                    && container.image_digest != self.shared_digest(namespace_of(&spec.name), container).await
+                {
+                    return Err(Status::failed_precondition(format!(
+                        "service {} can do more than the editors of its namespace, who can change its private image \
+                         {}\nhelp: choose the image as NAME@DIGEST, or remove the private one with `rswarm image rm`",
+                        spec.name, container.image
+                    )));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Checks that a request mounts another namespace's upload only if the caller has sent the same files.

@@ -85,6 +85,12 @@ impl Control {
         let mut platforms = None;
         for (index, container) in task.containers.iter_mut().enumerate() {
             let same = before.and_then(|before| before.task.containers.get(index));
+            // The Docker CLI adds the default tag even when it only scales, which must not count as a new image.
+            if let Some(same) = same.filter(|_| !caller.is_cluster_admin())
+                && container.image.strip_suffix(":latest") == Some(same.image.as_str())
+            {
+                container.image.clone_from(&same.image);
+            }
             let same = same.filter(|same| same.image == container.image);
             // A client omits the digest to request a new lookup.
             if container.image_digest.is_some()
@@ -196,6 +202,13 @@ impl Control {
             RegistryResponse::Has { .. } => Ok(()),
             RegistryResponse::Lacks(why) | RegistryResponse::None(why) => Err(why),
         }
+    }
+
+    /// The digest for a container's image name if private images are ignored.
+    pub(super) async fn shared_digest(&self, namespace: &str, container: &ContainerSpec) -> Option<String> {
+        let (own_id, reference) = ((self.local_node_id)(), container.image.parse::<Reference>().ok()?);
+        let lookup = Lookup { origin_node: &own_id, namespace: Some(namespace), includes_private: false };
+        Some(self.choose_image(lookup, container, &reference).await.ok()?.image.digest)
     }
 
     /// Whether a digest leads to a private image, in a lookup that ignores private names.

@@ -92,11 +92,14 @@ pub(super) async fn missing(host: &HostServices, state: &State) -> Result<Vec<St
     let mut images = retained_images(state);
     images.retain(|image| image.last_requested_at.is_some());
     let store = host.images.clone();
-    let is_absent = move |image: &RetainedImage| {
-        let store = store.in_namespace(image.namespace.as_deref());
-        parse_reference(image).is_some_and(|reference| !store.has_image(&reference).unwrap_or(false))
-    };
-    let images = spawn_blocking(move || images.into_iter().filter(is_absent).collect()).await?;
+    let images = spawn_blocking(move || {
+        images.retain(|image| {
+            let store = store.in_namespace(image.namespace.as_deref());
+            parse_reference(image).is_some_and(|reference| !store.has_image(&reference).unwrap_or(false))
+        });
+        images
+    })
+    .await?;
     let missing = not_in_registries(host, state, images).await;
     let line = |(image, _): &(RetainedImage, Reference)| {
         format!("{}: no reachable registry has it; load it, or build and deploy it again", describe(image))

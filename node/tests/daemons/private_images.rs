@@ -78,7 +78,10 @@ fn an_editors_image_affects_no_other_namespace_and_no_privileged_service() {
 
     let (shared, private) = (admin.load(&name, "shared"), shop.load(&name, "shop"));
     assert_eq!([&admin, &shop, &blog].map(|user| user.deploy("proxy", &name)), [&*shared, &private, &shared]);
-    assert_eq!(admin.deploy("shop/edge", &format!("--replicas 0 --network host {name}")), shared);
+    assert_eq!(admin.deploy("shop/edge", &format!("--replicas 0 --cap-add NET_ADMIN {name}")), shared);
+    admin
+        .create("shop/host", &format!("--replicas 0 --network host {name}"))
+        .rejected(1, &["its private image"]);
     User::new(&node, "operator", "shop").run("service update -d --force proxy").success();
 
     shop.run(&format!("image tag {name} planted:1")).success();

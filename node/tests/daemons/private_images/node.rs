@@ -41,7 +41,7 @@ fn a_node_shows_and_changes_only_the_callers_objects() {
     assert!(listed.len() == 2 && !format!("{listed:?}").contains("ultramarine"));
     assert!(format!("{:?}", shop.containers()).contains("ultramarine"));
     let [web, agent] =
-        ["planted.1", "agent.1"].map(|name| &listed.iter().find(|it| it.name == name).unwrap().task);
+        ["planted.1", "agent.1"].map(|name| &listed.iter().find(|it| it.name.ends_with(name)).unwrap().task);
     for (user, task, what, expected) in [
         (&viewer, web, What::Top, Code::Ok),
         (&viewer, web, What::Pause, Code::PermissionDenied),
