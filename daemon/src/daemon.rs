@@ -75,7 +75,7 @@ async fn run_parts(
     // Install the handlers before creating the socket, so that a daemon that responds can also be stopped gracefully.
     let stop_signal = stop_signal()?;
     let stop = CancellationToken::new();
-    let (connector, incoming) = Connector::new();
+    let (connector, incoming) = Connector::new(&crate::machine::hostname());
     let admin = Grant::new(AccessRole::Admin, ALL_NAMESPACES);
     unix_socket::serve(&config.socket, None, admin, connector.clone(), stop.clone()).await?;
     if let Some(GroupSocket { path, group, grant }) = config.group_socket.clone() {

@@ -82,6 +82,7 @@ impl TaskSockets {
         let listener = executor.listen(id, paths).await?;
         let permit =
             self.new_sockets.reserve().await.context("the Docker API server is not running on this node")?;
+        let identity = Arc::new(Identity { address: self.connector.hostname().to_owned(), ..identity });
         let access =
             TaskAccess { peer: Peer::Container { task, identity }, connector: self.connector.clone() };
         let ended = CancellationToken::new();
@@ -107,15 +108,14 @@ impl TaskSockets {
 }
 
 /// The identity of the clients of a container's socket, from its [`labels`].
-fn socket_identity(container: &Container) -> Option<Arc<Identity>> {
+fn socket_identity(container: &Container) -> Option<Identity> {
     let namespaces = container.labels.get(NAMESPACES_LABEL).into_iter().flat_map(|list| list.split(','));
     let options = RuntimeOptions {
         api: ApiSocket::from_name(container.labels.get(LABEL)?)?,
         api_namespaces: namespaces.map(str::to_owned).collect(),
         ..RuntimeOptions::default()
     };
-    let identity = options.socket_identity(container.labels.get("rswarm.service")?)?;
-    Some(Arc::new(Identity { address: crate::machine::hostname(), ..identity }))
+    options.socket_identity(container.labels.get("rswarm.service")?)
 }
 
 /// Whether a container gets a socket of its own in place of this mount.

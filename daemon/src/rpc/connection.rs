@@ -36,13 +36,21 @@ pub enum Peer {
 
 /// Connects to this daemon's API on behalf of clients.
 #[derive(Clone)]
-pub struct Connector(mpsc::Sender<io::Result<IdentifiedConnection<UnixStream>>>);
+pub struct Connector {
+    sender: mpsc::Sender<io::Result<IdentifiedConnection<UnixStream>>>,
+    hostname: Arc<str>,
+}
 
 impl Connector {
     /// Also returns the connections, for the daemon to serve.
-    pub fn new() -> (Self, Incoming<UnixStream>) {
+    pub fn new(hostname: &str) -> (Self, Incoming<UnixStream>) {
         let (sender, incoming) = mpsc::channel(ACCEPT_BACKLOG);
-        (Self(sender), ReceiverStream::new(incoming))
+        (Self { sender, hostname: hostname.into() }, ReceiverStream::new(incoming))
+    }
+
+    /// The name of this machine, which is the address of the clients of its sockets.
+    pub fn hostname(&self) -> &str {
+        &self.hostname
     }
 
     /// Opens a connection whose calls have this identity.
@@ -55,7 +63,7 @@ impl Connector {
 
     pub(crate) fn connect_as(&self, peer: Peer) -> io::Result<UnixStream> {
         let (near, far) = UnixStream::pair()?;
-        let accepted = self.0.try_send(Ok(IdentifiedConnection::new(far, peer)));
+        let accepted = self.sender.try_send(Ok(IdentifiedConnection::new(far, peer)));
         accepted.map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
         Ok(near)
     }
@@ -63,7 +71,7 @@ impl Connector {
     /// Hands over a connection from a Unix socket.
     pub(super) async fn accept(&self, stream: UnixStream, peer: Peer) {
         // This only fails when the daemon is stopping.
-        let _ = self.0.send(Ok(IdentifiedConnection::new(stream, peer))).await;
+        let _ = self.sender.send(Ok(IdentifiedConnection::new(stream, peer))).await;
     }
 }
 

@@ -77,7 +77,7 @@ async fn accept_clients(listener: UnixListener, grant: Grant, connector: Connect
         Arc::new(Identity {
             grants: vec![grant.clone()],
             home_namespace: home_namespace.to_owned(),
-            address: crate::machine::hostname(),
+            address: connector.hostname().to_owned(),
             ..Identity::new(IdentityKind::Socket, user)
         })
     };

@@ -2,6 +2,7 @@
 
 use crate::sandbox::{CommandOutput, Node, Sandbox, TIMEOUT, cluster};
 use crate::teams::{call_as, enable_api, rswarm_as, token};
+use futures_util::{StreamExt as _, stream};
 use rswarm_client::Connection;
 use rswarm_client::tls::ApiAddress;
 use rswarm_proto::access_token::AccessToken;
@@ -31,9 +32,9 @@ fn least_client(path: &str) -> &'static str {
 }
 
 /// Makes every RPC without a message, so that none has an effect, and describes the unexpected results.
-async fn check_all(mut connection: Connection, role: &str, namespace: &str) -> String {
-    let mut failures = String::new();
-    for path in METHODS.iter().map(|method| method.path) {
+async fn check_all(connection: &Connection, role: &str, namespace: &str) -> String {
+    let checks = stream::iter(METHODS).map(|method| async move {
+        let path = method.path;
         let (least, rank) = (least_client(path), |role| ROLES.iter().position(|it| *it == role));
         let expected = match least {
             "anonymous" | "authenticated" => None,
@@ -44,15 +45,14 @@ async fn check_all(mut connection: Connection, role: &str, namespace: &str) -> S
         let request = http::Request::post(path).header("content-type", "application/grpc");
         let request = request.header("rswarm-namespace", namespace).body(Body::empty()).expect("a request");
         let response =
-            tokio::time::timeout(TIMEOUT, connection.call(request)).await.expect(path).expect(path);
+            tokio::time::timeout(TIMEOUT, connection.clone().call(request)).await.expect(path).expect(path);
         let status = Status::from_header_map(response.headers());
         let rejections =
             [Code::PermissionDenied, Code::Unauthenticated, Code::Unimplemented, Code::Unavailable];
-        if status.as_ref().map(Status::code).filter(|code| rejections.contains(code)) != expected {
-            failures.push_str(&format!("{path} as {role} in {namespace}: {status:?}\n"));
-        }
-    }
-    failures
+        let rejection = status.as_ref().map(Status::code).filter(|code| rejections.contains(code));
+        (rejection != expected).then(|| format!("{path} as {role} in {namespace}: {status:?}\n"))
+    });
+    checks.buffer_unordered(16).collect::<Vec<_>>().await.into_iter().flatten().collect()
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn every_rpc_needs_its_role_on_the_leader_and_on_a_follower() {
                 let address: ApiAddress = address.parse().expect("an address");
                 let connection = address.connect(&ca_hash, None).await.and_then(|it| it.with_token(&token));
                 let connection = connection.expect("the manager responds");
-                check_all(connection.clone(), role, "shop").await + &check_all(connection, role, "blog").await
+                check_all(&connection, role, "shop").await + &check_all(&connection, role, "blog").await
             });
         }
     }
