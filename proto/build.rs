@@ -56,7 +56,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // These messages can contain secrets, so they get no derived `Debug`.
         .skip_debug(["rswarm.v1.Payload", "rswarm.v1.PayloadChunk", "rswarm.v1.AddPayloadRequest"])
         .skip_debug(["rswarm.v1.BackupSource", "rswarm.v1.BackupDestination"])
-        .skip_debug(["rswarm.v1.IssuedToken", "rswarm.v1.LogInRequest", "rswarm.v1.UpdateAccessSettingsRequest"])
+        .skip_debug([
+            "rswarm.v1.IssuedToken",
+            "rswarm.v1.LogInRequest",
+            "rswarm.v1.UpdateAccessSettingsRequest",
+        ])
         .compile_fds(descriptors)?;
     Ok(())
 }

@@ -57,7 +57,8 @@ impl Args {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         filter::validate_keys(&self.options.filters, &["action", "object", "result"])?;
         filter::validate_values(&self.options.filters, "result", &["allowed", "denied"])?;
-        let response = cx.client().await?.audit.list_audit_records(pb::ListAuditRecordsRequest::default()).await;
+        let response =
+            cx.client().await?.audit.list_audit_records(pb::ListAuditRecordsRequest::default()).await;
         let response = response.map_err(rswarm_client::Error::from)?.into_inner();
         self.options.age = cx.response_age();
         let mut records: Vec<AuditRecord> =
@@ -70,7 +71,8 @@ impl Args {
                 format_utc(WallTime(response.incomplete_until_ms))
             )])?;
         }
-        let rows = records.iter().map(|it| rswarm_formats::docker::audit::record(it).with("Caller", caller(it)));
+        let rows =
+            records.iter().map(|it| rswarm_formats::docker::audit::record(it).with("Caller", caller(it)));
         cx.print(&LISTING.print(&Vec::from_iter(rows), "ID", &self.options)?)
     }
 

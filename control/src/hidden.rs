@@ -42,7 +42,8 @@ pub enum Masking {
 impl Masking {
     /// Whether a variable is hidden. `visible` is the value of [`VISIBLE_LABEL`].
     pub fn hides(self, name: &str, value: &str, visible: &str) -> bool {
-        let is_listed = || visible.split(',').map(str::trim).any(|it| it == "*" || it == name && !it.is_empty());
+        let is_listed =
+            || visible.split(',').map(str::trim).any(|it| it == "*" || it == name && !it.is_empty());
         (self == Self::Strict || self == Self::Patterns && is_secret(name, value)) && !is_listed()
     }
 

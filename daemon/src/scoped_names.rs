@@ -67,7 +67,13 @@ fn translated(body: Body, layout: Layout, namespace: &str, direction: Direction)
     if layout.is_empty() || hyper::body::Body::is_end_stream(&body) {
         return body;
     }
-    Body::new(TranslatedBody { body, buffer: BytesMut::new(), layout, namespace: namespace.to_owned(), direction })
+    Body::new(TranslatedBody {
+        body,
+        buffer: BytesMut::new(),
+        layout,
+        namespace: namespace.to_owned(),
+        direction,
+    })
 }
 
 struct TranslatedBody {
@@ -88,7 +94,8 @@ impl TranslatedBody {
         }
         let Some(message) = self.buffer[PREFIX_BYTES..].get(..length) else { return Ok(None) };
         let malformed = || Status::invalid_argument("the message is malformed");
-        let message = translate(message, self.layout, &self.namespace, self.direction).ok_or_else(malformed)?;
+        let message =
+            translate(message, self.layout, &self.namespace, self.direction).ok_or_else(malformed)?;
         self.buffer.advance(PREFIX_BYTES + length);
         let mut framed = BytesMut::with_capacity(PREFIX_BYTES + message.len());
         framed.put_u8(0);
@@ -102,7 +109,10 @@ impl hyper::body::Body for TranslatedBody {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         loop {
             if let Some(message) = self.next_message()? {
                 return Poll::Ready(Some(Ok(Frame::data(message))));
@@ -111,7 +121,9 @@ impl hyper::body::Body for TranslatedBody {
                 Some(Ok(data)) => self.buffer.extend_from_slice(&data),
                 Some(Err(trailers)) => return Poll::Ready(Some(Ok(trailers))),
                 None if self.buffer.is_empty() => return Poll::Ready(None),
-                None => return Poll::Ready(Some(Err(Status::invalid_argument("the last message is truncated")))),
+                None => {
+                    return Poll::Ready(Some(Err(Status::invalid_argument("the last message is truncated"))));
+                }
             }
         }
     }

@@ -139,8 +139,8 @@ pub fn generate(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn Error
     for service in files().flat_map(|file| &file.service) {
         for method in &service.method {
             let path = format!("/rswarm.v1.{}/{}", service.name(), method.name());
-            let [request, response] =
-                [method.input_type(), method.output_type()].map(|it| generator.layout(it).unwrap_or("&[]".into()));
+            let [request, response] = [method.input_type(), method.output_type()]
+                .map(|it| generator.layout(it).unwrap_or("&[]".into()));
             writeln!(methods, "Method {{ path: {path:?}, request: {request}, response: {response} }},")?;
         }
     }
@@ -176,7 +176,8 @@ impl Generator<'_> {
             fields.extend(kind.map(|kind| format!("({}, Field::{kind})", field.number())));
         }
         self.open.remove(name);
-        let constant = name.strip_prefix(PACKAGE).filter(|_| !fields.is_empty())?.replace('.', "_").to_uppercase();
+        let constant =
+            name.strip_prefix(PACKAGE).filter(|_| !fields.is_empty())?.replace('.', "_").to_uppercase();
         self.constants.insert(format!("const {constant}: Layout = &[{}];\n", fields.join(", ")));
         Some(constant)
     }

@@ -51,7 +51,9 @@ pub(super) fn replacements(state: &State, caller: &Caller) -> Vec<Replacement> {
             let masked = masking(&task.service_name)?.mask_task(&task.spec, visible);
             (!Arc::ptr_eq(&masked, &task.spec)).then_some(masked)
         });
-        all.extend(masked.clone().map(|spec| Replacement::Task(Arc::new(Task { spec, ..Task::clone(task) }))));
+        all.extend(
+            masked.clone().map(|spec| Replacement::Task(Arc::new(Task { spec, ..Task::clone(task) }))),
+        );
     }
     for (position, event) in state.events().enumerate() {
         if event.subject == Subject::Backup && masking(&event.name).is_some() {

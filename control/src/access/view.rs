@@ -49,7 +49,8 @@ fn select(state: &State, caller: &Caller) -> State {
     // The cluster's backup policy has the empty name.
     let sees = |name: &str| if name.is_empty() { is_global } else { caller.sees(name) };
     let mut objects = state.named_objects(&sees);
-    objects.namespaces = state.namespaces().filter(|it| caller.role_in(&it.name).is_some()).cloned().collect();
+    objects.namespaces =
+        state.namespaces().filter(|it| caller.role_in(&it.name).is_some()).cloned().collect();
     objects.networks.extend(state.networks().filter_map(|network| shared_network(network, caller)));
     objects.events = state.events().filter(|it| sees_event(it, is_global, &sees)).cloned().collect();
     if !is_global {
@@ -98,14 +99,19 @@ fn remove_object_names(node: &mut Arc<Node>) {
     node.conditions.retain(|it| GENERAL_CONDITIONS.iter().any(|kind| kind.word() == it.kind));
     // The scheduler needs this condition, but its message may name an image.
     let disks = node.conditions.iter_mut().filter(|it| it.kind == Kind::Disk.word());
-    disks.filter(|it| it.message.contains("image")).for_each(|it| it.message = "a disk is nearly full".into());
+    disks
+        .filter(|it| it.message.contains("image"))
+        .for_each(|it| it.message = "a disk is nearly full".into());
     node.description.warnings.clear();
     node.description.panic_warning.clear();
 }
 
 fn without_keys(mut cluster: Cluster) -> Cluster {
     let current = [&mut cluster.ca_key_pem, &mut cluster.tokens.worker, &mut cluster.tokens.manager];
-    let next = cluster.rotation.iter_mut().flat_map(|it| [&mut it.key_pem, &mut it.tokens.worker, &mut it.tokens.manager]);
+    let next = cluster
+        .rotation
+        .iter_mut()
+        .flat_map(|it| [&mut it.key_pem, &mut it.tokens.worker, &mut it.tokens.manager]);
     current.into_iter().chain(next).chain(&mut cluster.unlock_key).for_each(|key| key.0.clear());
     cluster.settings.access.oidc = None;
     cluster

@@ -38,7 +38,9 @@ impl Queue {
         // Anonymous clients choose their names, so they count as one.
         let name = if record.kind == IdentityKind::Anonymous { "" } else { &record.name };
         let key = (record.kind, name.to_owned(), record.denied);
-        if self.ready.len() >= ENTRIES_MAX || self.clients.len() >= ENTRIES_MAX && !self.clients.contains_key(&key) {
+        if self.ready.len() >= ENTRIES_MAX
+            || self.clients.len() >= ENTRIES_MAX && !self.clients.contains_key(&key)
+        {
             self.dropped = self.dropped.saturating_add(1);
             return;
         }
@@ -55,7 +57,8 @@ impl Queue {
     pub fn take(&mut self, count: usize, now: WallTime) -> Vec<AuditRecord> {
         self.advance(now);
         if self.dropped > 0 && self.ready.is_empty() {
-            let lost = AuditRecord::new(&Identity::new(IdentityKind::Anonymous, ""), "audit.overflow", "", "");
+            let lost =
+                AuditRecord::new(&Identity::new(IdentityKind::Anonymous, ""), "audit.overflow", "", "");
             self.ready.push(AuditRecord { at: now, count: std::mem::take(&mut self.dropped), ..lost });
         }
         self.ready.drain(..count.min(self.ready.len())).collect()
@@ -77,7 +80,9 @@ impl Queue {
 impl Client {
     fn aggregate(&mut self, mut record: AuditRecord) {
         let find = |record: &AuditRecord| {
-            self.aggregates.iter().position(|it| it.action == record.action && it.namespace == record.namespace)
+            self.aggregates
+                .iter()
+                .position(|it| it.action == record.action && it.namespace == record.namespace)
         };
         if find(&record).is_none() && self.aggregates.len() >= AGGREGATES_MAX {
             (record.action, record.namespace) = (VARIOUS.into(), String::new());

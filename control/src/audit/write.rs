@@ -43,7 +43,9 @@ impl Describer<'_> {
             Request::ScaleService { service, replicas } => {
                 self.service("service.scale", service, format!("replicas={replicas}"))
             }
-            Request::RollbackService { service, .. } => self.service("service.rollback", service, self.update()),
+            Request::RollbackService { service, .. } => {
+                self.service("service.rollback", service, self.update())
+            }
             Request::PauseUpdate { service, pause: true } => self.service("service.pause", service, ""),
             Request::PauseUpdate { service, pause: false } => self.service("service.resume", service, ""),
             Request::RemoveService { service } | Request::RemoveServiceWithin { service, .. } => {
@@ -70,7 +72,9 @@ impl Describer<'_> {
                 self.network(&format!("network.{action}"), network, &format!("namespace={namespace}"))
             }
             Request::RemoveNetwork { network } => self.network("network.remove", network, ""),
-            Request::CreateContent(spec) => self.object(&format!("{}.create", spec.kind.word()), &spec.name, ""),
+            Request::CreateContent(spec) => {
+                self.object(&format!("{}.create", spec.kind.word()), &spec.name, "")
+            }
             Request::UpdateContent { kind, content, .. } => self.content(*kind, "update", content),
             Request::RemoveContent { kind, content } => self.content(*kind, "remove", content),
             Request::UpdateNode(update) => self.node("node.update", &update.node, node_update(update)),
@@ -80,9 +84,11 @@ impl Describer<'_> {
             Request::RotateRoot(_) => self.cluster("ca.rotate", "", ""),
             Request::EndRotation => self.cluster("ca.finish-rotation", "", ""),
             Request::RenewCertificates { hosts } => self.cluster("certificate.renew", &hosts.join(","), ""),
-            Request::UpdateSettings { settings, .. } => {
-                self.cluster("cluster.update", "", changed_settings(&self.state.cluster()?.settings, settings))
-            }
+            Request::UpdateSettings { settings, .. } => self.cluster(
+                "cluster.update",
+                "",
+                changed_settings(&self.state.cluster()?.settings, settings),
+            ),
             Request::ChangeAutolock(AutolockAction::Enable(..)) => self.cluster("autolock.enable", "", ""),
             Request::ChangeAutolock(AutolockAction::Rotate(..)) => self.cluster("autolock.rotate", "", ""),
             Request::ChangeAutolock(AutolockAction::Disable) => self.cluster("autolock.disable", "", ""),
@@ -94,7 +100,9 @@ impl Describer<'_> {
                 let (action, detail) = action.describe();
                 AuditRecord { namespace: name.clone(), ..self.cluster(action, name, detail) }
             }
-            Request::AddPayload(_) | Request::Join(_) | Request::OpenSession(_) | Request::Reseat { .. } => return None,
+            Request::AddPayload(_) | Request::Join(_) | Request::OpenSession(_) | Request::Reseat { .. } => {
+                return None;
+            }
         })
     }
 

@@ -62,7 +62,8 @@ impl AuditRecord {
     /// Cuts each text down to one short line, because clients choose parts of them.
     #[must_use]
     pub fn sanitized(mut self) -> Self {
-        let Self { name, claimed_name, front_end, address, action, namespace, object, detail, .. } = &mut self;
+        let Self { name, claimed_name, front_end, address, action, namespace, object, detail, .. } =
+            &mut self;
         for text in [name, claimed_name, front_end, address, action, namespace, object, detail] {
             *text = text.chars().take(TEXT_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
         }

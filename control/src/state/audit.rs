@@ -26,7 +26,9 @@ impl State {
 
     /// The time up to which records may have been discarded.
     pub fn audit_incomplete_until(&self) -> Option<WallTime> {
-        let full = [false, true].into_iter().filter(|denied| self.audit_counts[usize::from(*denied)] >= limit(*denied));
+        let full = [false, true]
+            .into_iter()
+            .filter(|denied| self.audit_counts[usize::from(*denied)] >= limit(*denied));
         full.filter_map(|denied| Some(self.audit_records_of(denied).next()?.at)).max()
     }
 
@@ -66,14 +68,18 @@ mod tests {
     #[test]
     fn denied_requests_do_not_push_out_other_records() {
         let mut state = State::default();
-        let allowed = AuditRecord::new(&Identity::new(IdentityKind::User, "dev"), "service.remove", "shop", "web");
+        let allowed =
+            AuditRecord::new(&Identity::new(IdentityKind::User, "dev"), "service.remove", "shop", "web");
         state.append_audit_record(&allowed, 7, Timestamp(1));
         assert_eq!(state.audit_incomplete_until(), None);
         for time in 1..=DENIED_MAX + 5 {
             state.append_audit_record(&AuditRecord { denied: true, ..allowed.clone() }, 8, Timestamp(time));
         }
         let records = state.audit_records_after(0);
-        assert_eq!((records.len() as u64, records[0].sequence, records[0].denied), (DENIED_MAX + 1, 7, false));
+        assert_eq!(
+            (records.len() as u64, records[0].sequence, records[0].denied),
+            (DENIED_MAX + 1, 7, false)
+        );
         assert_eq!(state.audit_incomplete_until(), Some(WallTime(6)));
         assert_eq!(State::restore(state.snapshot()), state);
     }

@@ -3,11 +3,11 @@
 use super::RequestResult;
 use super::{Object, RequestId};
 use crate::ids::{ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
+use crate::model::{Account, AuditRecord, Namespace};
 use crate::model::{
     Availability, Cluster, Declaration, Description, Desired, Endpoint, Health, HostCertificate, JoinTokens,
     Labels, ResourceClaims, Rotation, Taint,
 };
-use crate::model::{Account, AuditRecord, Namespace};
 use crate::model::{BackupPolicy, PendingReason, PendingSpec, ReleaseOutcome, TaskReason};
 use crate::model::{
     Content, Network, Node, NodeStatus, Observed, Payload, Release, Role, Service, ServiceSpec, Settings,

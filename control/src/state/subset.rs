@@ -34,7 +34,8 @@ impl State {
             let copies = report.copies.iter().filter(|it| keeps(&it.name)).cloned().collect();
             Arc::new(VolumeReport { node: report.node, copies })
         };
-        let names = |names: &BTreeSet<String>| Arc::new(names.iter().filter(|it| keeps(it)).cloned().collect());
+        let names =
+            |names: &BTreeSet<String>| Arc::new(names.iter().filter(|it| keeps(it)).cloned().collect());
         // There is no `..`, so that a new table needs a decision here.
         Snapshot {
             index: self.index,

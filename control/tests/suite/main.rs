@@ -8,19 +8,19 @@ macro_rules! say {
 }
 
 mod accounts;
-mod host_access;
-mod namespaces;
-mod preemption;
-mod quotas;
 mod backups;
 mod behaviours;
 mod blocking;
 mod contents;
 mod cron;
 mod disk;
+mod host_access;
 mod imports;
+mod namespaces;
 mod plans;
+mod preemption;
 mod properties;
+mod quotas;
 mod rollouts;
 mod scenarios;
 mod scheduled_stacks;

@@ -43,7 +43,8 @@ impl pb::audit_server::Audit for Control {
         &self,
         request: Request<pb::AppendAuditRecordsRequest>,
     ) -> Reply<pb::AppendAuditRecordsResponse> {
-        let records: Result<Vec<_>, _> = request.into_inner().records.into_iter().map(AuditRecord::try_from).collect();
+        let records: Result<Vec<_>, _> =
+            request.into_inner().records.into_iter().map(AuditRecord::try_from).collect();
         let records = records.map_err(|error| Status::invalid_argument(error.to_string()))?;
         append(self.manager()?.cluster(), &records).await?;
         Ok(Response::new(pb::AppendAuditRecordsResponse {}))
@@ -76,7 +77,8 @@ async fn deliver_all(member: &Member) {
 }
 
 async fn deliver(member: &Member, batch: &[AuditRecord]) -> Result<(), Status> {
-    let manager = member.manager().filter(|manager| manager.cluster().state().feature_level() >= audit::LEVEL);
+    let manager =
+        member.manager().filter(|manager| manager.cluster().state().feature_level() >= audit::LEVEL);
     let Some(manager) = manager else { return Ok(()) };
     match FindLeader::leader(member).await? {
         Leader::Me => append(manager.cluster(), batch).await,

@@ -24,7 +24,12 @@ pub(super) struct AuditCursor {
 
 impl AuditCursor {
     /// Sends the new records, if this node is the leader.
-    pub(super) async fn export(&mut self, metrics: &Metrics, endpoint: &OtlpEndpoint, status: &pb::StatusResponse) -> Result<()> {
+    pub(super) async fn export(
+        &mut self,
+        metrics: &Metrics,
+        endpoint: &OtlpEndpoint,
+        status: &pb::StatusResponse,
+    ) -> Result<()> {
         if !is_leader(status) {
             return Ok(());
         }
@@ -37,7 +42,8 @@ impl AuditCursor {
             Err(status) if status.code() == tonic::Code::FailedPrecondition => return Ok(()),
             response => response.context("cannot read the audit log")?.into_inner().records,
         };
-        let records: Vec<AuditRecord> = records.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
+        let records: Vec<AuditRecord> =
+            records.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
         for batch in records.chunks(BATCH_MAX) {
             let mut logs = Logs::default();
             logs.add(measured::cluster_resource(status), batch.iter().map(log_record).collect());

@@ -17,8 +17,8 @@ pub use endpoint::OtlpEndpoint;
 use super::MetricsSnapshot;
 use super::cluster::is_leader;
 use crate::Metrics;
-use audit::AuditCursor;
 use anyhow::{Context, Result};
+use audit::AuditCursor;
 use futures_util::future::LocalBoxFuture;
 use prost::Message as _;
 use rswarm_proto::v1 as pb;
@@ -85,7 +85,12 @@ impl ExportProgress {
 
 /// Sends the metrics, and on the leader also the events and rollouts since `since_ms`. Returns the `since_ms` for the
 /// next export.
-async fn export_once(metrics: &Metrics, endpoint: &OtlpEndpoint, since_ms: u64, audit: &mut AuditCursor) -> Result<u64> {
+async fn export_once(
+    metrics: &Metrics,
+    endpoint: &OtlpEndpoint,
+    since_ms: u64,
+    audit: &mut AuditCursor,
+) -> Result<u64> {
     let facts = MetricsSnapshot::collect(metrics).await?;
     endpoint.send("metrics", measured::metrics(&facts).encode_to_vec()).await?;
     audit.export(metrics, endpoint, &facts.status).await?;

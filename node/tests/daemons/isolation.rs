@@ -14,7 +14,7 @@ services:
     ports: ['PORT:80']
     secrets: [NAME]
     configs: [NAME]
-    volumes: ['NAME:/NAME']
+    volumes: ['NAME:/data/NAME']
     deploy: {labels: [rswarm.env.visible=SHOWN]}
   NAME-pending:
     image: rswarm/demo

@@ -1,16 +1,9 @@
 //! Real daemons in network sandboxes. All modules share one test binary, because each takes seconds to build.
 
 mod access_routes;
+mod acme;
 mod audit;
 mod autolock;
-mod host_access;
-mod isolation;
-mod logins;
-mod namespaces;
-mod private_images;
-mod quotas;
-mod teams;
-mod acme;
 mod builds;
 mod cluster_backups;
 mod cluster_volumes;
@@ -25,20 +18,26 @@ mod docker_clients;
 mod docker_sockets;
 mod doctor;
 mod habits;
+mod host_access;
 mod host_addresses;
 mod host_network;
 mod http;
 mod hung_mount;
 #[path = "../../../containers/tests/image_kit/mod.rs"]
 mod image_kit;
+mod isolation;
 mod lab;
+mod logins;
 mod metrics;
 mod monitoring;
 mod name_service;
+mod namespaces;
 mod no_quorum;
 mod page;
 mod peer_pulls;
 mod pid_limit;
+mod private_images;
+mod quotas;
 mod rejections;
 mod relative_mounts;
 mod released;
@@ -51,6 +50,7 @@ mod shutdown;
 mod stacks;
 mod stop;
 mod tags;
+mod teams;
 mod timeouts;
 #[path = "../tls/mod.rs"]
 mod tls;

@@ -118,7 +118,9 @@ impl Transaction {
             Change::SetNamespace { name, version, namespace } => {
                 self.set_namespace(name, *version, namespace.as_deref())
             }
-            Change::SetAccount { key, version, account } => self.set_account(key, *version, account.as_deref()),
+            Change::SetAccount { key, version, account } => {
+                self.set_account(key, *version, account.as_deref())
+            }
             Change::Audit(record) => {
                 self.state.append_audit_record(record, self.index, self.proposed_at);
                 Ok(())

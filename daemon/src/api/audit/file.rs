@@ -15,7 +15,8 @@ use tokio::io::AsyncWriteExt;
 pub(super) async fn write(member: &Member) {
     let config = &member.host_services().config;
     let Some(path) = &config.audit_file else { return };
-    let (cursor, cluster) = (config.state_dir.join("audit-cursor"), format!("{} ", member.identity().cluster));
+    let (cursor, cluster) =
+        (config.state_dir.join("audit-cursor"), format!("{} ", member.identity().cluster));
     let saved = fs::read_to_string(&cursor).await.unwrap_or_default();
     let mut written: u64 = saved.strip_prefix(&cluster).and_then(|it| it.parse().ok()).unwrap_or(0);
     let mut is_writable = false;
@@ -26,7 +27,10 @@ pub(super) async fn write(member: &Member) {
                 let lines: String = records.iter().map(|record| json_line(record)).collect();
                 let result = append(path, &lines).await;
                 is_writable = result.is_ok();
-                member.set_conditions("audit-file", Vec::from_iter(result.err().map(|it| condition(path, &it))));
+                member.set_conditions(
+                    "audit-file",
+                    Vec::from_iter(result.err().map(|it| condition(path, &it))),
+                );
             }
             if let Some(last) = records.last().filter(|_| is_writable) {
                 written = last.sequence;
@@ -39,7 +43,7 @@ pub(super) async fn write(member: &Member) {
 }
 
 async fn append(path: &Path, lines: &str) -> io::Result<()> {
-    let mut file = fs::OpenOptions::new().append(true).create(true).mode(0o600).open(path).await?;
+    let mut file = tokio::fs::OpenOptions::new().append(true).create(true).mode(0o600).open(path).await?;
     let before = file.metadata().await?;
     let result = async {
         file.write_all(lines.as_bytes()).await?;
