@@ -24,7 +24,7 @@ configs: {NAME: {file: ./NAME}}
 volumes: {NAME: {}}
 ";
 
-const COMMANDS: &str = "status; status --format json; usage; node ls; node ps self; node inspect self; why self; \
+const COMMANDS: &str = "status; status --format json; stats --no-stream; node ls; node ps self; node inspect self; why self; \
     service ls; ps; stack ls; network ls; secret ls; config ls; cron ls; volume ls; volume ls --cluster; \
     volume backup ls; http ls; http stats; image ls; events --since 1h; audit; namespace ls; namespace usage; \
     user ls; token ls; role grants; doctor; network doctor; why own_own-pending; stack history own; \
@@ -32,7 +32,7 @@ const COMMANDS: &str = "status; status --format json; usage; node ls; node ps se
     service inspect plantet-route; why plantet-route; logs plantet-route; cron run plantet-cron; \
     service create -d --name a --publish 8001:80 rswarm/demo; \
     service create --dry-run --name b --publish 8002:80 rswarm/demo; \
-    service create -d --name c --http http://8001.example.org=80 rswarm/demo; \
+    service create -d --name c --http 8001.example.org=80 rswarm/demo; \
     service create -d --name d --network plantet_default rswarm/demo; network create --subnet 10.0.0.0/8 e";
 
 const DOCKER_PATHS: &str = "/info /swarm /nodes /services /tasks /networks /volumes /secrets /configs /images/json \
@@ -48,7 +48,7 @@ fn plant(node: &Node<'_>, namespace: &str, name: &str, port: &str) {
     fs::write(&file, STACK.replace("NAME", name).replace("PORT", port)).expect("a file");
     fs::write(node.sandbox.path(name), name).expect("a file");
     run(&format!("stack deploy -d -c {} {name}", file.display()));
-    run(&format!("service create --name {name}-route --http http://{port}.example.org=80 rswarm/demo"));
+    run(&format!("service create --name {name}-route --http {port}.example.org=80 rswarm/demo"));
     run(&format!("cron create --name {name}-cron --schedule @yearly -e COLOR={name}-value rswarm/demo"));
     run(&format!("token create {name} --role viewer"));
     node.until("the stack runs", |_| run(&format!("service ps {name}_{name}")).contains("Running"));

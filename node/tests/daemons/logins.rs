@@ -114,6 +114,7 @@ fn failures_are_limited_and_audited_while_valid_tokens_keep_working() {
         assert!(!rswarm_as(&node, &valid, &list).success().contains("hidden"));
     }
     node.until("the failures are audited", |node| run(node, "audit").contains("auth.token"));
+    node.until("the last use is saved", |node| node.state.join("token-uses.json").exists());
 
     node.stop();
     std::fs::write(node.config(), "api-addr = '127.0.0.1:2400'").unwrap();
