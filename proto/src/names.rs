@@ -63,14 +63,7 @@ pub fn translate(
     }
     while !message.is_empty() {
         let start = message;
-        let (number, wire_type) = decode_key(&mut message).ok()?;
-        let length = match wire_type {
-            WireType::Varint => decode_varint(&mut message).map(|_| 0).ok()?,
-            WireType::ThirtyTwoBit => 4,
-            WireType::SixtyFourBit => 8,
-            WireType::LengthDelimited => decode_varint(&mut message).ok()?.try_into().ok()?,
-            WireType::StartGroup | WireType::EndGroup => return None,
-        };
+        let (number, wire_type, length) = field_header(&mut message)?;
         let value;
         (value, message) = message.split_at_checked(length)?;
         match layout.iter().find(|it| it.0 == number && wire_type == WireType::LengthDelimited) {
@@ -88,6 +81,36 @@ pub fn translate(
         }
     }
     Some(output)
+}
+
+/// The first name in a message, of which the end may be missing.
+pub fn first_name(mut message: &[u8], layout: Layout) -> Option<&str> {
+    loop {
+        let (number, wire_type, length) = field_header(&mut message)?;
+        let value = message.get(..length);
+        let name = match layout.iter().find(|it| it.0 == number && wire_type == WireType::LengthDelimited) {
+            None => None,
+            Some((_, Field::Message(inner))) => first_name(value.unwrap_or(message), inner),
+            Some(_) => str::from_utf8(value?).ok().filter(|name| !name.is_empty()),
+        };
+        if name.is_some() {
+            return name;
+        }
+        message = message.get(length..)?;
+    }
+}
+
+/// Reads a field's number, its type, and how many of its bytes remain.
+fn field_header(message: &mut &[u8]) -> Option<(u32, WireType, usize)> {
+    let (number, wire_type) = decode_key(message).ok()?;
+    let length = match wire_type {
+        WireType::Varint => decode_varint(message).map(|_| 0).ok()?,
+        WireType::ThirtyTwoBit => 4,
+        WireType::SixtyFourBit => 8,
+        WireType::LengthDelimited => decode_varint(message).ok()?.try_into().ok()?,
+        WireType::StartGroup | WireType::EndGroup => return None,
+    };
+    Some((number, wire_type, length))
 }
 
 fn translate_name(name: &str, field: Field, namespace: &str, direction: Direction) -> String {

@@ -45,8 +45,8 @@ impl Store {
     /// [`Error::InUse`], [`Error::NotFound`], or [`Error::Ambiguous`] if several ids begin with `name`.
     pub fn remove(&self, name: &str, force: bool) -> Result<SweepResult> {
         let (reference, in_use) = (name.parse::<Reference>().ok(), self.service_images());
-        let is_shared = self.namespace.is_some() && self.resolve_shared(name).is_ok();
-        let not_found = || match is_shared {
+        let shared = self.namespace().and_then(|_| self.resolve_shared(name).ok());
+        let not_found = || match shared.is_some() {
             true => Error::Shared(name.into()),
             false => Error::NotFound(name.into()),
         };
@@ -56,6 +56,10 @@ impl Store {
                 Some(digest) => digest,
                 None => index.find_by_id(name)?.ok_or_else(not_found)?,
             };
+            // A namespace has its own record of a shared image that it uses, but the name would outlive that.
+            if shared.as_ref().is_some_and(|shared| shared.digest == digest) {
+                return Err(Error::Shared(name.into()));
+            }
             // A service and a local user may both have given the image this name.
             let matches_name = |given: &Reference| match &reference {
                 Some(requested) => {

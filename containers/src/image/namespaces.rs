@@ -109,6 +109,16 @@ mod tests {
     }
 
     #[test]
+    fn a_namespace_cannot_remove_a_shared_image_that_it_uses() {
+        let (_directory, [shared, shop, _]) = stores();
+        let image = add(&shared, "admin", "app:1");
+        shop.tag(&image, &format!("app:1@{}", image.digest).parse().unwrap()).unwrap();
+        shop.tag(&image, &"mine".parse().unwrap()).unwrap();
+        assert!(shop.remove("app:1", true).unwrap_err().to_string().contains("cluster admin"));
+        shop.remove("mine", false).unwrap();
+    }
+
+    #[test]
     fn a_private_name_hides_a_shared_one_only_in_its_namespace() {
         let (_directory, [shared, shop, blog]) = stores();
         let (theirs, ours) = (add(&shared, "admin", "app:1").digest, add(&shop, "ann", "app:1").digest);

@@ -63,7 +63,9 @@ pub enum Error {
         "invalid volume name `{0}`: use 2 to 128 letters, digits, `_`, `.` and `-`, starting with a letter or digit"
     )]
     Name(String),
-    #[error("no volume `{0}` on this node: list volumes with `rswarm volume ls`")]
+    #[error(
+        "no volume `{0}` on this node: list volumes with `rswarm volume ls`, and add --cluster for all nodes"
+    )]
     NotFound(String),
     #[error("volume `{volume}` has no snapshot `{snapshot}` (available: {has})")]
     NoSnapshot { volume: String, snapshot: String, has: String },

@@ -38,7 +38,7 @@ actions! {
     ReadMetrics "metric.read" Viewer: "read metrics and usage",
     ReadLogs "log.read" Viewer: "read logs",
     ReadEnvironment "environment.read" Operator: "read environment values",
-    RestartService "service.restart" Operator: "restart and rebalance services",
+    RestartService "service.restart" Operator: "change or restart services",
     ScaleService "service.scale" Operator: "scale services",
     PauseUpdate "service.pause" Operator: "pause and resume updates",
     RollBack "service.rollback" Operator: "roll back services",

@@ -4,7 +4,7 @@ use super::{Caller, masking};
 use crate::certificates::certificate_name;
 use crate::http::routed_services;
 use crate::model::problem_kind::Kind;
-use crate::model::{ALL_NAMESPACES, Cluster, Grant, IdentityKind, Labels, Network, Node};
+use crate::model::{ALL_NAMESPACES, Cluster, Grant, IdentityKind, Labels, Network, Node, namespace_of};
 use crate::state::events::{Event, Subject};
 use crate::state::{Replacement, State};
 use std::sync::Arc;
@@ -54,6 +54,9 @@ fn select(state: &State, caller: &Caller) -> State {
     objects.networks.extend(state.networks().filter_map(|network| shared_network(network, caller)));
     objects.events = state.events().filter(|it| sees_event(it, is_global, &sees)).cloned().collect();
     if !is_global {
+        objects.events.retain(|event| {
+            state.namespace(namespace_of(&event.name)).is_none_or(|it| event.index >= it.created_index)
+        });
         objects.nodes.iter_mut().for_each(remove_object_names);
     }
     let mut view = state.with_only(objects);

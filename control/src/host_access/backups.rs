@@ -7,6 +7,16 @@ use crate::backups::{Credentials, Destination, credentials_file};
 use crate::model::{BackupPolicy, ContentKind, namespace_of};
 use crate::rejection::Rejection;
 use crate::state::State;
+use crate::time::WallTime;
+
+/// The time of the oldest snapshot of a volume that a caller may use. Backups on nodes have no password, so only this
+/// keeps a namespace from those of an earlier one with the same name.
+pub fn snapshots_visible_since(state: &State, caller: &Caller, volume: &str, destination: &str) -> WallTime {
+    if caller.is_cluster_admin() || matches!(destination.parse(), Ok(Destination::S3(_))) {
+        return WallTime(0);
+    }
+    WallTime(state.namespace_created_at(namespace_of(volume)).0)
+}
 
 /// Checks that a caller may use a secret as the credentials of a backup destination.
 pub fn check_backup_credentials(state: &State, caller: &Caller, secret: &str) -> Result<(), Rejection> {

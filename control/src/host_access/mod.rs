@@ -8,7 +8,7 @@ mod guard;
 mod settings;
 mod volumes;
 
-pub use backups::{check_backup_credentials, check_backup_destination};
+pub use backups::{check_backup_credentials, check_backup_destination, snapshots_visible_since};
 pub(crate) use guard::Guard;
 pub use settings::raises_priority;
 pub use volumes::check_mounted_volume;

@@ -1,6 +1,7 @@
 //! Namespaces, with their quotas, defaults and policies.
 
 use super::{Constraint, EnvVar, Resources, ServiceSpec};
+use crate::time::Timestamp;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,6 +36,10 @@ declare! {
         pub volume_bytes: u64,
         /// Index of the log entry that last changed the namespace or added to it. Orders concurrent requests.
         pub sequence: u64,
+        /// Index of the log entry that created it; zero for `default`.
+        pub created_index: u64,
+        /// When it was created; zero for `default`. Anything older belongs to an earlier namespace with its name.
+        pub created_at: Timestamp [wire created_at_ms],
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::State;
 use crate::model::{DEFAULT_NAMESPACE, Namespace};
+use crate::time::Timestamp;
 use std::sync::Arc;
 
 impl State {
@@ -13,6 +14,11 @@ impl State {
     /// Whether a namespace exists.
     pub fn has_namespace(&self, name: &str) -> bool {
         name == DEFAULT_NAMESPACE || self.namespaces.contains_key(name)
+    }
+
+    /// When a namespace was created; zero for `default`, and for one that does not exist.
+    pub fn namespace_created_at(&self, name: &str) -> Timestamp {
+        self.namespace(name).map_or(Timestamp(0), |it| it.created_at)
     }
 
     /// The record of a namespace, or one without any settings.

@@ -164,13 +164,22 @@ pub type ImageChunks = Stream<pb::ImageChunk>;
 /// Writes images to an archive.
 pub(super) fn save(call: LocalCall, names: Vec<String>) -> Result<ImageChunks> {
     let store = call.writable_images()?;
-    call.audit("image.save", store.namespace(), &names.join(", "), "");
     let (sender, receiver) = mpsc::channel(4);
     // Runs until the archive is complete or the client disconnects.
     crate::background::spawn_blocking(move || {
         let out = std::io::BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender.clone()));
+        // The record comes first, because a client that disconnects has still read a part.
+        let is_savable =
+            |name: &String| store.resolve(name).is_ok_and(|it| !it.references.iter().any(is_builtin));
+        let is_recorded = names.iter().all(is_savable);
+        let record = || call.audit("image.save", store.namespace(), &names.join(", "), "");
+        if is_recorded {
+            record();
+        }
         if let Err(error) = store.save(&names, out) {
             let _ = sender.blocking_send(Err(Status::failed_precondition(error.to_string())));
+        } else if !is_recorded {
+            record();
         }
     });
     Ok(stream_from_channel(receiver))

@@ -13,7 +13,9 @@ use rswarm_containers::executor::NAME_LABEL;
 use rswarm_containers::image::{Credentials, Reference, RegistrySettings, Store, is_builtin};
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::host_access::{self, HostAccess};
-use rswarm_control::model::{ContainerSpec, DEFAULT_NAMESPACE, QualifiedName, ServiceSpec, namespace_of};
+use rswarm_control::model::{
+    ALL_NAMESPACES, ContainerSpec, DEFAULT_NAMESPACE, QualifiedName, ServiceSpec, namespace_of,
+};
 use rswarm_control::state::State;
 use rswarm_control::{TaskId, audit, image_access, namespaces};
 use std::sync::Arc;
@@ -114,13 +116,34 @@ impl LocalCall {
         ))
     }
 
+    /// Whether the caller sees a container. One whose task is gone may be left from an earlier namespace.
+    fn sees_container(&self, id: &str, name: &str) -> bool {
+        let is_left_over = || {
+            let (Ok(id), Some(state), Ok(member)) =
+                (id.parse::<TaskId>(), self.full_state(), self.daemon.member())
+            else {
+                return false;
+            };
+            state.task(id).is_none() && !member.agent().assignment().tasks.contains_key(&id)
+        };
+        let is_exempt =
+            namespace_of(name) == DEFAULT_NAMESPACE || self.caller.role_in(ALL_NAMESPACES).is_some();
+        self.caller.sees(name) && (is_exempt || !is_left_over())
+    }
+
+    /// Whether something at this time is hidden, because it belongs to an earlier namespace with the same name.
+    fn predates(&self, namespace: &str, at_ms: u64) -> bool {
+        self.caller.role_in(ALL_NAMESPACES).is_none()
+            && self.full_state().is_some_and(|state| at_ms < state.namespace_created_at(namespace).0)
+    }
+
     /// Authorizes an action on the container that `task` names as `ID` or `NAMESPACE/ID`. Replaces `task` with the ID,
     /// and returns the task's name. A container of another namespace looks like a missing one.
     pub fn authorize_container(&self, task: &mut String, action: Action) -> Result<String, Status> {
         let QualifiedName { namespace, local: id } = QualifiedName::parse(task);
         let name = self.host().executor.inspect(id).ok().and_then(|mut it| it.labels.remove(NAME_LABEL));
         let is_visible =
-            |name: &String| self.caller.sees(name) && (id == task || namespace_of(name) == namespace);
+            |name: &String| self.sees_container(id, name) && (id == task || namespace_of(name) == namespace);
         let name = match name.filter(is_visible) {
             Some(name) => name,
             // The executor explains what is wrong.

@@ -6,7 +6,7 @@ use crate::agent::add_usage;
 use crate::rpc::Reply;
 use rswarm_control::admission::Request as AdmissionRequest;
 use rswarm_control::model::{
-    AdmissionPolicy, DEFAULT_NAMESPACE, Namespace, NodeStatus, QuotaResource, Settings,
+    ALL_NAMESPACES, AdmissionPolicy, DEFAULT_NAMESPACE, Namespace, NodeStatus, QuotaResource, Settings,
 };
 use rswarm_control::namespaces::{NamespaceAction, demand, find_namespace};
 use rswarm_control::problems::rule_warnings;
@@ -96,6 +96,7 @@ impl pb::namespaces_server::Namespaces for Control {
         let reports =
             fan_out::call_each(&self.dialer()?, nodes, |mut agent| async move { agent.r#use(query).await })
                 .await;
+        let responding: Vec<_> = reports.iter().filter(|it| it.1.is_ok()).map(|it| it.0.clone()).collect();
         for (node, report) in reports {
             if let Err(gap) = report.and_then(|report| add_report(&mut response, report, seconds)) {
                 response.gaps.push(format!("node {}: {gap}", node.hostname));
@@ -103,6 +104,29 @@ impl pb::namespaces_server::Namespaces for Control {
         }
         response.namespaces.retain(|name, _| self.caller().role_in(name).is_some());
         response.volume_bytes.retain(|name, _| self.caller().role_in(name).is_some());
+        if self.caller().role_in(ALL_NAMESPACES).is_some() {
+            return view.respond(response);
+        }
+        // Nodes keep samples by name, so the period must not reach back to an earlier namespace.
+        let now = crate::clock::cluster_time_after(view.state.cluster_time());
+        for namespace in view.state.namespaces() {
+            let (name, age) = (&namespace.name, now.since(namespace.created_at).as_secs());
+            let own = u32::try_from(age.saturating_sub(GAP_SECONDS_MIN)).unwrap_or(u32::MAX);
+            if own >= seconds || response.namespaces.remove(name).is_none() || own == 0 {
+                continue;
+            }
+            let query = pb::UseRequest { namespace_seconds: own, ..Default::default() };
+            let reports = fan_out::call_each(&self.dialer()?, responding.clone(), |mut agent| async move {
+                agent.r#use(query).await
+            })
+            .await;
+            for (node, report) in reports {
+                match report.map(|it| it.namespaces.unwrap_or_default().namespaces) {
+                    Ok(used) => add_usage(&mut response.namespaces, used.get_key_value(name), 1.0),
+                    Err(gap) => response.gaps.push(format!("node {}: {gap}", node.hostname)),
+                }
+            }
+        }
         view.respond(response)
     }
 }

@@ -39,7 +39,16 @@ pub(super) fn collect_problems(
         all.extend(
             unusable.iter().map(|(secret, reason)| problems::unusable_certificate_problem(secret, reason)),
         );
-        all.extend(problems::route_problems(state, &usable, clock::now()));
+        match member.manager().filter(|_| !caller.sees_everything()) {
+            None => all.extend(problems::route_problems(state, &usable, clock::now())),
+            // Routes depend on the middlewares, ports and certificates of other namespaces.
+            Some(manager) => {
+                let whole = manager.cluster().state();
+                let (usable, _) = crate::host_certificates::load_all(&whole);
+                let found = problems::route_problems(&whole, &usable, clock::now());
+                all.extend(found.into_iter().filter(|problem| caller.sees(problem.subject.name())));
+            }
+        }
         // Skip this node's recorded conditions; the current ones are added below.
         let is_own_condition =
             |problem: &Problem| is_global && problem.kind >= Kind::Disk && problem.subject.id() == me().id();

@@ -74,10 +74,12 @@ fn perform_job(daemon: &UnixStream) -> Result<Output> {
                 }
             })?);
         }
-        Operation::ApplyRetention { encoded_spec, cluster, now_ms } => {
+        Operation::ApplyRetention { encoded_spec, cluster, since_ms, now_ms } => {
             let (spec, repository) =
                 (BackupSpec::try_from(pb::BackupSpec::decode(&encoded_spec[..])?)?, existing()?);
-            repository.prune(&expired(&spec, &cluster, &repository.snapshots()?, WallTime(now_ms)))?;
+            let mut own = repository.snapshots()?;
+            own.retain(|snapshot| snapshot.time.0 >= since_ms);
+            repository.prune(&expired(&spec, &cluster, &own, WallTime(now_ms)))?;
         }
         Operation::Download { id } => {
             existing()?.restore(&id, &mut |item| protocol::send(daemon, &to_frame(item)))?

@@ -44,7 +44,7 @@ pub(super) enum Operation {
     ListSnapshots,
     CheckWritable,
     Upload { time_ms: u64, cluster: String, generation: u64, hostname: String, needs_check: bool },
-    ApplyRetention { encoded_spec: Vec<u8>, cluster: String, now_ms: u64 },
+    ApplyRetention { encoded_spec: Vec<u8>, cluster: String, since_ms: u64, now_ms: u64 },
     Download { id: String },
 }
 

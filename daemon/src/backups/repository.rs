@@ -121,13 +121,17 @@ impl Repository {
         })
     }
 
-    /// After an upload, removes the expired snapshots of `cluster`, and the data that no snapshot needs.
-    pub async fn apply_retention(&self, spec: &BackupSpec, cluster: &str) -> Result<()> {
+    /// After an upload, removes the expired snapshots of `cluster`, and the data that no snapshot needs. Snapshots
+    /// from before `since_ms` are neither removed nor counted.
+    pub async fn apply_retention(&self, spec: &BackupSpec, cluster: &str, since_ms: u64) -> Result<()> {
         let now_ms = self.uploaded_at.get().context("retention applies only after a backup")?.0;
         let encoded_spec = pb::BackupSpec::from(spec).encode_to_vec();
-        self.execute(Operation::ApplyRetention { encoded_spec, cluster: cluster.into(), now_ms }, Tree::None)
-            .await
-            .map(drop)
+        self.execute(
+            Operation::ApplyRetention { encoded_spec, cluster: cluster.into(), since_ms, now_ms },
+            Tree::None,
+        )
+        .await
+        .map(drop)
     }
 
     /// Writes the files of a snapshot into an empty directory, and waits until they are on disk.

@@ -44,7 +44,7 @@ pub fn run(
                 if is_complete {
                     begin_step(&report, format!("removing old snapshots from {}", destination.name));
                     repository
-                        .apply_retention(&spec, &cluster)
+                        .apply_retention(&spec, &cluster, 0)
                         .await
                         .context("cannot remove old snapshots")?;
                 }

@@ -26,6 +26,13 @@ fn requests_through_a_follower_are_recorded_and_outlive_the_leader() {
     rswarm_as(follower, &editor, &["exec", "web.1", "/rswarm", "hunter2"]);
     rswarm_as(follower, &editor, &["join-token", "manager"]).rejected(1, &["cluster admin"]);
     rswarm_as(follower, &editor, &["audit"]).rejected(1, &["admin role"]);
+    rswarm_as(
+        follower,
+        &editor,
+        &["image", "save", "-o", &sandbox.path("x.tar").to_string_lossy(), "absent:1"],
+    );
+    rswarm_as(follower, &editor, &["token", "rm", "ci"]).rejected(1, &["admin role"]);
+    await_record(follower, &["token.manage shop/ci denied"]);
     let create = ["service", "create", "-d", "--name", "other", "rswarm/demo"];
     follower.rswarm_with(&create, &[("USER", "claimed")]).success();
     await_record(follower, &["token 127.0.0.", "task.exec shop/web.1 allowed"]);
@@ -35,6 +42,7 @@ fn requests_through_a_follower_are_recorded_and_outlive_the_leader() {
     await_record(&nodes[2], &["token 127.0.0.", "service.create shop/web allowed"]);
     let all = nodes[2].rswarm(&["audit"]).success();
     assert!(all.contains("(unverified: claimed") && !all.contains("hunter2"), "{all}");
+    assert!(!all.contains("image.save"), "{all}");
     let own = rswarm_as(&nodes[2], &admin, &["audit"]).success();
     assert!(own.contains("shop/web") && !own.contains("other") && !own.contains("node.join"), "{own}");
 }

@@ -32,7 +32,14 @@ impl Transaction {
             self.state.namespaces.remove(name);
             return Ok(());
         };
+        let old = self.state.namespace_or_default(name);
+        let (created_index, created_at) = match self.state.has_namespace(name) {
+            true => (old.created_index, old.created_at),
+            false => (self.index, self.proposed_at),
+        };
         let namespace = Namespace {
+            created_index,
+            created_at,
             name: name.to_owned(),
             version: self.index,
             sequence: self.index,

@@ -103,7 +103,7 @@ impl Run {
             }
             for (name, repository) in &targets {
                 self.handle.begin_step(&format!("removing expired snapshots from {name}"), 0);
-                if let Err(error) = repository.apply_retention(&self.spec, &job.cluster).await {
+                if let Err(error) = repository.apply_retention(&self.spec, &job.cluster, job.since_ms).await {
                     record.add_error(&error.context(format!("{name}: cannot remove expired snapshots")));
                 }
             }

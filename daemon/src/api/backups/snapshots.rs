@@ -9,7 +9,7 @@ use rswarm_control::backups::SnapshotInfo;
 use rswarm_control::backups::restore::{Catalog, check_name, known_destinations, search_destinations};
 use rswarm_control::model::{BackupPolicy, DEFAULT_NAMESPACE, namespace_of};
 use rswarm_control::state::State;
-use rswarm_control::{host_access, level};
+use rswarm_control::{WallTime, host_access, level};
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -87,10 +87,19 @@ impl Source {
         let volumes = Repository::new(&self.access, &self.destination("", name)?, "").volumes().await;
         let volumes =
             volumes.map_err(|error| Status::failed_precondition(format!("cannot read {name}: {error:#}")))?;
-        Ok(volumes
-            .into_iter()
-            .filter(|volume| check_name(volume).is_ok() && self.caller.sees(volume))
-            .collect())
+        let mut visible = BTreeSet::new();
+        for volume in volumes.into_iter().filter(|it| check_name(it).is_ok() && self.caller.sees(it)) {
+            let is_hidden = self.visible_since(&volume, name) > WallTime(0)
+                && self.read(&volume, name).await.is_ok_and(|snapshots| snapshots.is_empty());
+            if !is_hidden {
+                visible.insert(volume);
+            }
+        }
+        Ok(visible)
+    }
+
+    fn visible_since(&self, volume: &str, destination: &str) -> WallTime {
+        host_access::snapshots_visible_since(&self.unrestricted, &self.caller, volume, destination)
     }
 
     /// The snapshots of a volume, or of the cluster if the name is empty.
@@ -195,6 +204,8 @@ impl Source {
         // An invalid destination is not repeated, because it may contain a password.
         let destination = self.destination(volume, name).map_err(|status| status.message().to_owned())?;
         let snapshots = Repository::new(&self.access, &destination, volume).snapshots().await;
+        let since = self.visible_since(volume, name);
+        let snapshots = snapshots.map(|all| all.into_iter().filter(|it| it.time >= since).collect());
         // A server's error may quote an access key.
         snapshots.map_err(|error| match self.caller.can(Action::ReadEnvironment, namespace_of(volume)) {
             true => format!("cannot read {name}: {error:#}"),

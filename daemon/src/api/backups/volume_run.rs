@@ -6,7 +6,7 @@ use crate::rpc::dial::Purpose;
 use futures_util::future::join_all;
 use pb::backup_agent_client::BackupAgentClient;
 use rswarm_control::admission::BackupAction;
-use rswarm_control::model::{BackupResult, Consistency};
+use rswarm_control::model::{BackupResult, Consistency, namespace_of};
 use rswarm_control::{NodeId, backups};
 use rswarm_proto::v1 as pb;
 use std::time::{Duration, Instant};
@@ -83,6 +83,7 @@ fn build_job(
         generation: run.generation,
         cluster: member.cluster.to_string(),
         time_ms: run.started_at.0,
+        since_ms: manager.cluster().state().namespace_created_at(namespace_of(&policy.volume)).0,
         spec: Some((&policy.spec).into()),
         destinations,
         hook_service: service.map(|service| service.id.to_string()).unwrap_or_default(),

@@ -30,7 +30,7 @@ impl LocalCall {
         if self.caller.sees_everything() {
             return;
         }
-        response.containers.retain(|container| self.caller.sees(&container.name));
+        response.containers.retain(|container| self.sees_container(&container.task, &container.name));
         let specs = response.containers.iter().filter_map(|it| it.assigned.as_ref()?.spec.as_ref());
         let joined: BTreeSet<&String> = specs.flat_map(|spec| &spec.networks).collect();
         response.networks.retain(|network| joined.contains(&network.id));
@@ -77,6 +77,9 @@ impl LocalCall {
             _ if event.name.is_empty() && !self.caller.sees_everything() => return false,
             _ => namespace_of(&event.name),
         };
+        if self.predates(namespace, event.at_ms) {
+            return false;
+        }
         if let Some((action, _)) = event.action.split_once(": ")
             && self.masking(namespace) != Masking::None
         {

@@ -1,5 +1,6 @@
 //! Explains denied calls to their clients, and records them in the audit log.
 
+use super::target::Target;
 use crate::audit_queue;
 use http::HeaderMap;
 use http_body_util::BodyExt as _;
@@ -8,28 +9,60 @@ use rswarm_control::admission::Rejection;
 use rswarm_control::audit;
 use rswarm_control::model::{AccessRole, AuditRecord, Identity, IdentityKind};
 use std::sync::Arc;
+use std::time::Duration;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+/// How long a denial waits for the request that names its object.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// The calls that an operator may make to scale or restart a service, and an editor to change anything else.
 const UPDATES: [&str; 3] =
     ["/rswarm.v1.Control/UpdateService", "/rswarm.v1.Insight/Rehearse", "/rswarm.v1.Insight/ApplyPlan"];
 
 /// Records the denial of one call, wherever it is decided.
+#[derive(Clone)]
 pub(super) struct Denials {
     caller: Arc<Caller>,
     action: &'static str,
+    target: Arc<Target>,
 }
 
 impl Denials {
     pub(super) fn new(caller: Arc<Caller>, action: Action, path: &str) -> Self {
-        Self { caller, action: if UPDATES.contains(&path) { "service.update" } else { action.word() } }
+        let action = if UPDATES.contains(&path) { "service.update" } else { action.word() };
+        Self { caller, action, target: Arc::new(Target::new(path)) }
     }
 
-    pub(super) fn record(&self, message: &str) {
-        // Outsiders cannot write to a namespace's audit log.
-        let namespace = self.caller.scope.as_deref().filter(|scope| self.caller.sees_namespace(scope));
-        push(audit::record(&self.caller.identity, self.action, namespace.unwrap_or_default(), ""), message);
+    /// Keeps the beginning of a request as its handler reads it.
+    pub(super) fn observe_request(&self, body: Body) -> Body {
+        let target = self.target.clone();
+        Body::new(body.map_frame(move |frame| {
+            frame.data_ref().into_iter().for_each(|data| target.append(data));
+            frame
+        }))
+    }
+
+    /// Records the denial of a request that no handler reads.
+    pub(super) async fn record_unread(self, body: Body, message: String) {
+        // A client that disconnects cannot cancel a separate task.
+        let _ = crate::background::spawn(async move {
+            let mut body = self.observe_request(body);
+            let read =
+                async { while self.target.needs_more() && matches!(body.frame().await, Some(Ok(_))) {} };
+            let _ = tokio::time::timeout(REQUEST_TIMEOUT, read).await;
+            self.record(&message);
+        })
+        .await;
+    }
+
+    fn record(&self, message: &str) {
+        // `docker system df` asks for the build cache, and succeeds without it.
+        if self.target.path == "/rswarm.v1.Builds/ListCache" {
+            return;
+        }
+        let action = self.target.stream_action().map_or(self.action, |action| action.word());
+        let (namespace, object) = self.target.locate(&self.caller);
+        push(audit::record(&self.caller.identity, action, &namespace, &object), message);
     }
 
     /// Looks for a denial in a response's headers, and later in its trailers.
@@ -71,7 +104,7 @@ pub(super) fn with_help(rejection: &Rejection, caller: &Caller, action: Action, 
     let mut message = rejection.to_string();
     let is_update = UPDATES.contains(&path);
     if is_update {
-        message.push_str("; changes other than scaling and restarting need the editor role");
+        message.push_str("; changes other than scaling, restarting and rolling back need the editor role");
     }
     if caller.identity.kind == IdentityKind::Service {
         let role = if is_update { AccessRole::Editor } else { action.role() };
