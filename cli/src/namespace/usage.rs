@@ -6,14 +6,14 @@ use crate::output::units::parse_duration;
 use crate::output::{Struct, Value, inspect, table};
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
-use rswarm_control::model::QuotaResource;
+use rswarm_control::model::{ALL_NAMESPACES, QuotaResource};
 use std::fmt::Write as _;
 use std::time::Duration;
 
 /// Show quotas, reservations and measured usage
 #[derive(Debug, clap::Args)]
 pub struct Usage {
-    /// Names of the namespaces; all by default
+    /// Names of the namespaces; by default the one in --namespace, or all
     #[arg(value_name = "NAMESPACE")]
     names: Vec<String>,
     /// Average the reservations and measurements over this period, up to 24h
@@ -25,7 +25,12 @@ pub struct Usage {
 }
 
 impl Usage {
-    pub async fn run(self, cx: &mut Context) -> Result<()> {
+    pub async fn run(mut self, cx: &mut Context) -> Result<()> {
+        if self.names.is_empty() {
+            self.names.extend(
+                cx.namespace().filter(|it| !it.is_empty() && *it != ALL_NAMESPACES).map(String::from),
+            );
+        }
         let all = decode(fetch(cx, &self.names).await?.namespaces)?;
         let period_seconds = u32::try_from(self.since.unwrap_or_default().as_secs()).unwrap_or(u32::MAX);
         let response = cx

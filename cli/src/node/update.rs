@@ -86,7 +86,8 @@ impl Update {
                 .await
                 .with_context(|| format!("`{}` was not drained", self.node))?;
         }
-        let drain_preview = if drains { drain_preview(&mut client, &request).await } else { String::new() };
+        let (drain_preview, warnings) =
+            if drains { drain_preview(&mut client, &request).await } else { Default::default() };
         let updated = client.control.update_node(request).await;
         updated.into_message().with_context(|| format!("cannot update `{}`", self.node))?;
         if let Some(id) = emptied {
@@ -96,6 +97,7 @@ impl Update {
         writeln!(cx.out, "{}", self.node)?;
         cx.out.flush()?;
         write!(cx.err, "{drain_preview}")?;
+        cx.print_warnings(&warnings)?;
         Ok(())
     }
 
@@ -110,13 +112,15 @@ impl Update {
     }
 }
 
-/// Previews how a drain affects the node's tasks. Empty if the manager does not respond in time, because the drain
-/// can proceed without a preview.
-async fn drain_preview(client: &mut Client, request: &pb::UpdateNodeRequest) -> String {
+/// Previews how a drain affects the node's tasks, with warnings. Empty if the manager does not respond in time,
+/// because the drain can proceed without a preview.
+async fn drain_preview(client: &mut Client, request: &pb::UpdateNodeRequest) -> (String, Vec<String>) {
     let request = pb::PlannedRequest { what: Some(What::UpdateNode(request.clone())) };
     match tokio::time::timeout(DRY_RUN_TIMEOUT, client.diagnostics.rehearse(request)).await {
-        Ok(Ok(plan)) => dry_run::format_task_changes(plan.get_ref()).unwrap_or_default(),
-        Ok(Err(_)) | Err(_) => String::new(),
+        Ok(Ok(plan)) => {
+            (dry_run::format_task_changes(plan.get_ref()).unwrap_or_default(), plan.into_inner().warnings)
+        }
+        Ok(Err(_)) | Err(_) => Default::default(),
     }
 }
 

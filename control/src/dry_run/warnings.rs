@@ -1,6 +1,9 @@
 //! The warnings that would come with the response to a request.
 
+use super::simulation::Simulation;
 use crate::admission::{DeclaredSet, Request, admit, set_warnings};
+use crate::model::Availability;
+use crate::orchestrator::is_held_by_budget;
 use crate::service_warnings;
 use crate::state::{Proposal, State};
 use crate::time::Timestamp;
@@ -28,6 +31,24 @@ pub fn request_warnings(state: &State, request: &Request, now: Timestamp) -> Vec
         .flatten()
         .chain(of_services)
         .chain(of_jobs)
+        .chain(drain_warnings(state, &requested, now))
+        .collect()
+}
+
+/// Names the tasks that disruption budgets keep on a node that the request drains.
+fn drain_warnings(before: &State, requested: &State, now: Timestamp) -> Vec<String> {
+    let mut drained = requested.nodes().filter(|it| it.availability == Availability::Drain);
+    let node =
+        drained.find(|node| before.node(node.id).is_some_and(|it| it.availability != node.availability));
+    let has_budget =
+        requested.services().any(|it| it.spec.scheduling.is_some_and(|it| it.max_disrupted != 0));
+    let Some(node) = node.filter(|_| has_budget) else { return Vec::new() };
+    let mut simulation = Simulation::new(requested, now);
+    simulation.run_to_completion();
+    let (end, host) = (simulation.state(), &node.hostname);
+    end.tasks_on(node.id)
+        .filter(|task| task.is_live() && task.is_wanted() && is_held_by_budget(end, task))
+        .map(|task| format!("{} stays on {host} until --max-disrupted allows it to stop", task.name()))
         .collect()
 }
 

@@ -23,6 +23,16 @@ impl Explainer<'_> {
         } else if spec.scheduling.is_some() {
             facts.push(("Priority", priority.to_string()));
         }
+        let nominated = tasks()
+            .filter(|task| task.observed == Observed::Pending)
+            .filter_map(|task| task.status.nominated_node);
+        let stopping = nominated.flat_map(|node| self.state.tasks_on(node)).filter(|task| task.is_live());
+        let deadlines =
+            stopping.filter_map(|task| Some(task.status.preempted_at?.after(task.spec.stop_grace()?)));
+        if let Some(deadline) = deadlines.max() {
+            let left = deadline.since(self.now).as_secs();
+            facts.push(("Victims", format!("their grace period ends in about {left}s, unless their services get a lower --stop-grace-period")));
+        }
         let victims = tasks().filter(|task| task.status.preempted_at.is_some());
         if let Some(victim) = victims.max_by_key(|task| task.status.preempted_at)
             && let Some(step) = victim.history.iter().find(|step| step.to == Step::Desired(Desired::Shutdown))

@@ -291,6 +291,13 @@ impl Mode {
         }
     }
 
+    /// Whether this mode may run more tasks than `other`, in total or at once.
+    pub(crate) fn may_exceed(&self, other: &Self) -> bool {
+        self.is_global() != other.is_global()
+            || self.replicas() > other.replicas()
+            || self.max_concurrency() > other.max_concurrency()
+    }
+
     /// Changes the number of tasks or completions. Returns whether this mode has such a number.
     pub fn resize(&mut self, number: u32) -> bool {
         match self {

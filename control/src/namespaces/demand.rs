@@ -7,7 +7,7 @@ use crate::model::{
     namespace_of,
 };
 use crate::orchestrator::desired_task_count;
-use crate::quota::Amounts;
+use crate::quota::{Amounts, absent_slot_count};
 use crate::rejection::Rejection;
 use crate::state::{Change, State};
 use crate::template::Placeholders;
@@ -127,7 +127,8 @@ fn check_growth(
 
 /// A slot whose task is larger than the spec counts as that task, because the update may never replace it.
 fn service_demand(state: &State, service: &Service) -> Amounts {
-    let (count, cost) = (desired_task_count(state, service) as usize, Amounts::of_task(&service.spec.task));
+    let count = desired_task_count(state, service) as usize + absent_slot_count(state, service);
+    let cost = Amounts::of_task(&service.spec.task);
     let mut outdated: BTreeMap<Slot, Amounts> = BTreeMap::new();
     for task in state.tasks_of(service.id).filter(|it| it.spec_version != service.spec_version) {
         if task.is_live() && task.is_wanted() && !service.spec.mode.is_job() {

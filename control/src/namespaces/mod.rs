@@ -35,9 +35,14 @@ pub fn find_namespace(state: &State, name: &str) -> Result<Arc<Namespace>, Rejec
     Err(Rejection::NotFound(format!("no such namespace: {name}; see `rswarm namespace ls`")))
 }
 
-/// Gives a spec the current defaults of its namespace. Scaling keeps those of `before`, so that it replaces no task.
+/// Gives a spec the current defaults of its namespace. A change outside the task spec keeps those of `before`, so that
+/// it replaces no task.
 pub(crate) fn apply_defaults(state: &State, spec: &mut ServiceSpec, before: Option<&ServiceSpec>) {
-    let defaults = match before.filter(|it| it.mode != spec.mode && differs_only_in_mode(it, spec)) {
+    let keeps_tasks = |before: &&ServiceSpec| {
+        let (old, new) = (normalize(before), normalize(spec));
+        old != new && old.task == new.task
+    };
+    let defaults = match before.filter(keeps_tasks) {
         Some(before) => Some(&before.defaults),
         None => state.namespace(namespace_of(&spec.name)).map(|it| &it.defaults),
     };
@@ -55,9 +60,7 @@ pub(crate) fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, Re
     let is_rotation = changes.iter().any(|it| matches!(it, Change::UpdateContent { .. }))
         && !changes.iter().any(|it| matches!(it, Change::AddRelease(_)));
     for (spec, before) in changes.iter().filter(|_| !is_rotation).filter_map(|it| submitted_spec(state, it)) {
-        let is_scale_down =
-            |it: &ServiceSpec| spec.mode.replicas() <= it.mode.replicas() && differs_only_in_mode(it, spec);
-        if !before.is_some_and(is_scale_down) {
+        if !before.is_some_and(|before| runs_nothing_new(state, before, spec)) {
             policy::check_spec(state, spec)?;
         }
     }
@@ -78,7 +81,8 @@ pub(crate) fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, Re
     };
     for name in affected {
         let namespace = find_namespace(&after, name)?;
-        let grows = demand::check(state, &after, &namespace)?;
+        let grows =
+            demand::check(state, &after, &namespace).map_err(|it| mention_defaults(state, changes, it))?;
         if grows || name != DEFAULT_NAMESPACE && changes.iter().any(is_creation) {
             touched.insert(name);
         }
@@ -106,10 +110,17 @@ pub(crate) fn violations(state: &State, spec: &ServiceSpec) -> Vec<String> {
     policies.chain(hosts::violation(state, spec)).collect()
 }
 
-/// Warnings about violations, and about a start-first order for which the quota has no capacity.
+/// Warnings about violations, a priority above the ceiling, and a start-first order for which the quota has no capacity.
 pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
     let (spec, name) = (service.desired_spec(), service.workload_name());
     let mut warnings: Vec<String> = violations(state, spec).iter().map(|it| format!("{name} {it}")).collect();
+    let (priority, ceiling) =
+        (spec.priority(), state.namespace(namespace_of(name)).and_then(|it| it.priority_max));
+    if let Some(ceiling) = ceiling.filter(|it| priority > *it) {
+        warnings.push(format!(
+            "{name} has priority {priority}, above its namespace's maximum of {ceiling}, so only a cluster admin can add replicas or reservations"
+        ));
+    }
     if spec.update.order == UpdateOrder::StartFirst
         && let Some(namespace) = state.namespace(namespace_of(name)).filter(|it| !it.quota.is_empty())
         && let Some((resource, _)) =
@@ -123,18 +134,40 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
     warnings
 }
 
-fn differs_only_in_mode(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
-    let normalize = |spec: &ServiceSpec| {
-        let mut spec =
-            ServiceSpec { mode: before.mode.clone(), spelling: None, ..spec.as_submitted().into_owned() };
-        // `docker service scale` adds the default tag, and sends a resolved digest as part of the name.
-        for container in &mut Arc::make_mut(&mut spec.task).containers {
-            let image = container.pinned_image().replace(":latest@", "@");
-            (container.image, container.image_digest) = (image.trim_end_matches(":latest").to_owned(), None);
-        }
-        spec
-    };
-    normalize(spec) == normalize(before)
+/// Adds to a quota error that the request also applies changed defaults.
+fn mention_defaults(state: &State, changes: &[Change], error: Rejection) -> Rejection {
+    let cost = |spec: &ServiceSpec| Amounts::of_task(&spec.task);
+    let changed = changes.iter().filter_map(|it| submitted_spec(state, it)).find(|(spec, before)| {
+        before.is_some_and(|it| {
+            cost(it) != cost(spec) && cost(&it.as_submitted()) == cost(&spec.as_submitted())
+        })
+    });
+    let Some((ServiceSpec { name, .. }, _)) = changed else { return error };
+    Rejection::FailedPrecondition(format!(
+        "{error}\nhelp: this update changes the default limits or reservations of {name}; set its own, or see `rswarm namespace inspect {}`",
+        namespace_of(name)
+    ))
+}
+
+/// Whether `spec` at most restarts the tasks of `before`, and adds none.
+fn runs_nothing_new(state: &State, before: &ServiceSpec, spec: &ServiceSpec) -> bool {
+    let mut task = normalize(spec).task;
+    Arc::make_mut(&mut task).force = before.task.force;
+    task == normalize(before).task
+        && !spec.mode.may_exceed(&before.mode)
+        // A rollback can drop the defaults that satisfy a rule.
+        && policy::violations(state, spec).len() <= policy::violations(state, before).len()
+}
+
+/// A spec without its defaults and the differences between clients.
+fn normalize(spec: &ServiceSpec) -> ServiceSpec {
+    let mut spec = ServiceSpec { spelling: None, ..spec.as_submitted().into_owned() };
+    // `docker service scale` adds the default tag, and sends a resolved digest as part of the name.
+    for container in &mut Arc::make_mut(&mut spec.task).containers {
+        let image = container.pinned_image().replace(":latest@", "@");
+        (container.image, container.image_digest) = (image.trim_end_matches(":latest").to_owned(), None);
+    }
+    spec
 }
 
 /// The spec that a change stores, with the one that it replaces.

@@ -55,8 +55,8 @@ fn volume_problems(state: &State, listed: &VolumeListing) -> Vec<Problem> {
         add(Severity::Degraded, None, volume.describe_missing_home(state));
     } else if !forgotten.is_empty() && volume.state != VolumeState::Conflicted {
         let text = format!(
-            "{what} has a stale copy on {}; `rswarm volume rm --stale-copies {name}` deletes it with its snapshots, \
-             `rswarm volume dismiss {name}` keeps it, and `rswarm volume adopt {name} --node NODE` makes it current",
+            "{what} has a stale copy on {}; `rswarm volume adopt {name} --node NODE` makes it current, \
+             `rswarm volume dismiss {name}` keeps it, and `rswarm volume rm --stale-copies {name}` deletes it with its snapshots",
             list(forgotten)
         );
         add(Severity::Warning, None, text);

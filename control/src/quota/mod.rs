@@ -10,7 +10,8 @@ pub use amounts::Amounts;
 
 use crate::ids::ServiceId;
 use crate::model::{
-    Desired, Mode, Namespace, Observed, PendingReason, QuotaResource, Service, Slot, Task, namespace_of,
+    Desired, Mode, Namespace, Observed, PendingReason, QuotaResource, Service, Slot, Task, matching,
+    namespace_of,
 };
 use crate::plan::PlanBuilder;
 use crate::state::State;
@@ -78,6 +79,25 @@ pub(crate) fn exceeded(
     })
 }
 
+/// The number of unavailable nodes on which a global service has no task, but keeps its share.
+pub(crate) fn absent_slot_count(state: &State, service: &Service) -> usize {
+    let tasks = || state.tasks_of(service.id).filter(|it| keeps_share(state, service, it));
+    let mut slots: BTreeSet<Slot> = tasks().map(|it| it.slot).collect();
+    for task in tasks().filter(|it| it.is_live() && it.is_wanted() && !state.is_lost(it)) {
+        slots.remove(&task.slot);
+    }
+    slots.len()
+}
+
+/// Whether a task belongs to a global service that returns to its node once that accepts tasks again.
+fn keeps_share(state: &State, service: &Service, task: &Task) -> bool {
+    service.spec.mode == Mode::Global
+        && task.desired != Desired::Remove
+        && state.node_of_task(task).is_some_and(|node| {
+            !node.accepts_tasks() && matching::may_stay_on_node(&service.spec.task.placement, node)
+        })
+}
+
 fn with_task_quota(state: &State, name: &str) -> Option<Arc<Namespace>> {
     state
         .namespace(name)
@@ -123,6 +143,11 @@ impl Charges {
             }
         }
         let last = admitted().max_by_key(|it| it.meta.number);
+        if let Some(last) = last
+            && let Some(service) = state.service(last.service).filter(|it| keeps_share(state, it, last))
+        {
+            largest = largest.max(Amounts::of_task(&service.spec.task));
+        }
         for task in tasks.iter().filter(|it| it.observed == Observed::New && it.is_wanted()) {
             if active == 0 && last.is_some_and(|last| passes_on_its_share(state, last)) {
                 largest = largest.max(Amounts::of_task(&task.spec));
@@ -136,8 +161,7 @@ impl Charges {
 
 /// Whether a task's successor replaces it, as opposed to reopening a slot that was given up.
 fn passes_on_its_share(state: &State, last: &Task) -> bool {
-    let is_replica =
-        state.service(last.service).is_some_and(|it| matches!(it.spec.mode, Mode::Replicated { .. }));
+    let is_permanent = state.service(last.service).is_some_and(|it| !it.spec.mode.is_job());
     let was_stopped = matches!(last.observed, Observed::Shutdown | Observed::Orphaned);
-    last.is_live() || last.desired != Desired::Remove && (is_replica || !was_stopped)
+    last.is_live() || last.desired != Desired::Remove && (is_permanent || !was_stopped)
 }

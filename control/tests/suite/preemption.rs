@@ -65,11 +65,57 @@ fn a_higher_priority_preempts_one_task_at_a_time_and_an_equal_one_waits() {
     create(&mut world, "equal", 1, 1, priority(100));
     create(&mut world, "high", 3, 1, priority(500));
     assert_explains(&world, "high", "preempted tasks to stop on n");
+    assert_explains(&world, "high", "their grace period ends in");
     assert_eq!(run(&mut world), 1);
     assert_eq!(["low", "equal", "high"].map(|name| running(&world, name)), [1, 0, 3]);
     assert_explains(&world, "low", "preempted by high");
     assert_explains(&world, "equal", "the same or a higher priority");
     assert_eq!(count(&world, "low", |task| task.failures + task.restarts > 0), 0);
+}
+
+#[test]
+fn why_never_names_a_preemptor_or_victim_of_another_namespace() {
+    let mut world = cluster(1, 2);
+    for name in ["shop", "blog"] {
+        let action = namespaces::NamespaceAction::Create(Box::default());
+        world.submit(&Request::ChangeNamespace { name: name.into(), action }).unwrap();
+    }
+    create(&mut world, "blog/archiver", 2, 1, priority(0));
+    create(&mut world, "shop/checkout", 1, 2, priority(500));
+    for _ in 0..300 {
+        let state = Arc::new(world.state.clone());
+        for own in ["shop", "blog"] {
+            let view = access::view(&state, &access::Caller::user("ann", AccessRole::Editor, own));
+            let objects =
+                view.tasks().flat_map(|it| [ObjectRef::Task(it.id), ObjectRef::Service(it.service)]);
+            let why = format!(
+                "{:?}",
+                Vec::from_iter(objects.map(|it| explain(&state, &world.heartbeats, world.now, it)))
+            );
+            assert!(why.contains(own), "{why}");
+            for other in state.tasks().filter(|it| namespace_of(&it.service_name) != own) {
+                let names = format!("{}/{}/{}", other.service_name, other.service, other.id);
+                assert!(!names.split('/').any(|name| why.contains(name)), "{names} in {why}");
+            }
+        }
+        world.step(STEP);
+    }
+    assert_eq!(running(&world, "shop/checkout"), 1);
+    assert_explains(&world, "blog/archiver", "preempted by a service in another namespace");
+}
+
+#[test]
+fn a_drain_warns_about_the_tasks_that_a_budget_holds() {
+    let mut world = cluster(1, 2);
+    create(&mut world, "low", 2, 1, Scheduling { max_disrupted: 1, ..priority(0) });
+    let update = admission::NodeUpdate {
+        node: "n1".into(),
+        availability: Some(Availability::Drain),
+        ..Default::default()
+    };
+    let request = Request::UpdateNode(update);
+    let warnings = dry_run::request_warnings(&world.state, &request, world.now);
+    assert!(matches!(&warnings[..], [only] if only.contains("stays on n1")), "{warnings:?}");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod hosts;
 mod policies;
+mod recreation;
 
 use crate::world::{World, capacity, spec};
 use rswarm_control::admission::{CronAction, Request, admit};
@@ -174,6 +175,22 @@ fn a_global_service_waits_for_quota_on_a_new_node() -> Outcome {
     assert_problem(world, "is pending: namespace shop has reached its quota tasks=");
     set_quota(world, &[]);
     assert_eq!(world.running().len(), count + 1);
+    Ok(())
+}
+
+#[test]
+fn a_global_service_keeps_its_share_while_a_node_is_away() -> Outcome {
+    let world = &mut cluster(&[]);
+    create(world, ServiceSpec { mode: Mode::Global, ..web(1, |_| ()) })?;
+    let (count, node) = (world.running().len(), world.node_named("n1"));
+    set_quota(world, &[("tasks", count as u64)]);
+    world.power_off(node);
+    world.run_coarsely(Duration::from_secs(60));
+    assert_rejected(create(world, spec("shop/db", 1, "demo")), "tasks quota");
+    set_quota(world, &[("tasks", 0)]);
+    world.power_on(node);
+    world.run_coarsely(Duration::from_secs(60));
+    assert_eq!(world.running().len(), count);
     Ok(())
 }
 

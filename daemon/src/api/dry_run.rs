@@ -37,7 +37,10 @@ impl Control {
         authorize(&decision_inputs.state, self.caller(), &operation).map_err(rejected)?;
         self.check_upload_owners(&operation).await?;
         self.check_uploads(&decision_inputs.state, &operation).await?;
-        warnings.extend(dry_run::request_warnings(&decision_inputs.state, &operation, decision_inputs.now));
+        let (state, planned, now) = (decision_inputs.state.clone(), operation.clone(), decision_inputs.now);
+        let found =
+            crate::background::spawn_blocking(move || dry_run::request_warnings(&state, &planned, now)).await;
+        warnings.extend(found.map_err(|error| Status::internal(format!("the dry run failed: {error}")))?);
         let (outcome, _) = run_simulation(decision_inputs, self.caller().clone(), operation).await?;
         let response = pb::Rehearsal::from(&outcome);
         let plan = pb::Plan {

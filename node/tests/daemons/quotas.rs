@@ -49,6 +49,7 @@ fn a_namespace_limits_its_tasks_and_accounts_for_them() {
     node.until("only the volume is left", |node| {
         run(node, "namespace rm shop").err.contains("still has volume shop/one;")
     });
+    assert_eq!(run(node, "--namespace shop namespace usage -f {{.Name}}").success(), "shop\n");
     let past = run(node, "namespace usage shop --since 1h -f {{.Measured.memory}}");
     assert!(past.err.contains("no samples for"), "{past}");
     assert_ne!(past.success(), "0\n", "exited tasks still count");

@@ -4,8 +4,8 @@ use crate::access::Action;
 use crate::admission::api_socket::assign_api_sockets;
 use crate::host_access::Guard;
 use crate::model::{
-    DeclaredSet, FailureAction, PRIORITY_CRITICAL, PRIORITY_DEFAULT, Service, ServiceSpec, namespace_of,
-    qualify,
+    DeclaredSet, FailureAction, PRIORITY_CRITICAL, PRIORITY_DEFAULT, PortMode, Service, ServiceSpec,
+    namespace_of, qualify,
 };
 use crate::rejection::Rejection;
 use std::sync::Arc;
@@ -31,6 +31,7 @@ pub(super) fn update(
     let control =
         check_control(guard, &service.spec).and_then(|()| check_control(guard, service.desired_spec()));
     if only_restarts_or_scales(before, spec) {
+        check_priority(guard, spec, Some(before))?;
         return control.map_or(Ok(()), |()| check_automatic_rollback(guard, service, spec));
     }
     deploy(guard, spec, Some(before))?;
@@ -39,7 +40,7 @@ pub(super) fn update(
 
 pub(super) fn roll_back(guard: &Guard<'_>, service: &Service, spec: &ServiceSpec) -> Result<(), Rejection> {
     if only_restarts_or_scales(&service.spec, spec) {
-        Ok(())
+        check_priority(guard, spec, Some(&service.spec))
     } else {
         check(guard, spec, Some(&service.spec))
     }
@@ -67,8 +68,18 @@ pub(super) fn check_declared(guard: &Guard<'_>, set: &DeclaredSet) -> Result<(),
 fn check(guard: &Guard<'_>, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Rejection> {
     before.map_or(Ok(()), |before| check_control(guard, before))?;
     guard.check_spec(spec, before)?;
+    check_priority(guard, spec, before)
+}
+
+/// A service may keep a priority that the caller could not set, as long as it claims no more with it.
+fn check_priority(
+    guard: &Guard<'_>,
+    spec: &ServiceSpec,
+    before: Option<&ServiceSpec>,
+) -> Result<(), Rejection> {
     let (priority, namespace) = (spec.priority(), namespace_of(&spec.name));
-    if before.is_some_and(|before| priority <= before.priority()) {
+    let kept = before.filter(|before| priority <= before.priority());
+    if kept.is_some_and(|before| !claims_more(before, spec)) {
         return Ok(());
     }
     if priority > PRIORITY_CRITICAL {
@@ -76,13 +87,37 @@ fn check(guard: &Guard<'_>, spec: &ServiceSpec, before: Option<&ServiceSpec>) ->
     }
     let ceiling = guard.state.namespace(namespace).and_then(|it| it.priority_max).unwrap_or(PRIORITY_DEFAULT);
     if priority > ceiling {
+        let effect =
+            if kept.is_some() { ", so only a cluster admin can give it more tasks or resources" } else { "" };
         return Err(Rejection::Denied(format!(
-            "service {}: priority {priority} exceeds the maximum of {ceiling} in namespace {namespace}\nhelp: use \
+            "service {}: priority {priority} exceeds the maximum of {ceiling} in namespace {namespace}{effect}\nhelp: use \
              --priority {ceiling}, or ask a cluster admin for `rswarm namespace update {namespace} --max-priority {priority}`",
             spec.name
         )));
     }
     Ok(())
+}
+
+/// Whether `spec` could preempt more than `before`.
+fn claims_more(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
+    let (old, new) = (&before.task.resources, &spec.task.resources);
+    let reserves_more = new.reservations.nano_cpus > old.reservations.nano_cpus
+        || new.reservations.memory_bytes > old.reservations.memory_bytes
+        || new.generic.iter().any(|(kind, count)| Some(count) > old.generic.get(kind));
+    let drops_constraint = before
+        .as_submitted()
+        .task
+        .placement
+        .constraints
+        .iter()
+        .any(|it| !spec.task.placement.constraints.contains(it));
+    let preempts = |spec: &ServiceSpec| spec.scheduling.unwrap_or_default().preempts;
+    spec.mode.may_exceed(&before.mode)
+        // A cluster admin has chosen the defaults.
+        || reserves_more && spec.as_submitted().task.resources != before.as_submitted().task.resources
+        || spec.mode.is_global() && drops_constraint
+        || spec.endpoint.ports.iter().any(|it| it.mode == PortMode::Host && !before.endpoint.ports.contains(it))
+        || preempts(spec) && !preempts(before)
 }
 
 fn only_restarts_or_scales(before: &ServiceSpec, spec: &ServiceSpec) -> bool {

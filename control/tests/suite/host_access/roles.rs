@@ -133,4 +133,20 @@ fn a_priority_stays_below_the_ceiling_unless_a_cluster_admin_has_set_it() {
     assert_denied(&world, &editor(), &update("shop/web", "priority=901"), "cluster admin");
     submit(&mut world, &Caller::root(), &update("shop/web", "priority=901")).unwrap();
     submit(&mut world, &editor(), &update("shop/web", "priority=901 image=other")).unwrap();
+    change_shop(&mut world, |shop| shop.priority_max = Some(100));
+    submit(&mut world, &Caller::root(), &update("shop/web", "priority=800 replicas=2")).unwrap();
+    let id = world.state.service_by_name("shop/web").unwrap().id;
+    assert!(rswarm_control::service_warnings(&world.state, id).concat().contains("maximum of 100"));
+    let scale = |replicas| Request::ScaleService { service: "shop/web".into(), replicas };
+    submit(&mut world, &editor(), &scale(1)).unwrap();
+    let mut spec = service("shop/web", "priority=800");
+    Arc::make_mut(&mut spec.task).resources.reservations.memory_bytes = 1 << 30;
+    for request in [
+        scale(2),
+        update("shop/web", "priority=700 replicas=2"),
+        Request::UpdateService { service: "shop/web".into(), version: None, spec, networks: Vec::new() },
+    ] {
+        assert_denied(&world, &editor(), &request, "more tasks or resources");
+    }
+    submit(&mut world, &editor(), &update("shop/web", "replicas=3")).unwrap();
 }

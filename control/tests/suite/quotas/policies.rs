@@ -37,7 +37,7 @@ fn defaults_reach_tasks_at_the_next_update_and_stay_out_of_the_spec() -> Outcome
 }
 
 #[test]
-fn a_violating_service_keeps_running_and_can_only_shrink() -> Outcome {
+fn a_violating_service_keeps_running_and_can_only_restart_or_shrink() -> Outcome {
     type Enable = fn(&mut Namespace);
     let rules: [(&str, Enable); 5] = [
         ("policy allow-registry", |it| it.policy.allowed_registries = vec!["registry.test".into()]),
@@ -54,6 +54,11 @@ fn a_violating_service_keeps_running_and_can_only_shrink() -> Outcome {
         assert_rejected(scale(world, 3), rule);
         assert_rejected(create_cron(world), rule);
         scale(world, 1)?;
+        let mut restarted = service(world).spec.clone();
+        Arc::make_mut(&mut restarted.task).force += 1;
+        restarted.scheduling.get_or_insert_default().max_disrupted = 1;
+        submit(world, &update(restarted))?;
+        submit(world, &Request::RollbackService { service: "shop/web".into(), to: None })?;
         configure(world, |it| it.policy.only_warns = true);
         assert_eq!(scale(world, 3).is_ok(), rule.starts_with("policy"));
         assert!(service_warnings(&world.state, service(world).id).concat().contains(rule));
@@ -69,4 +74,21 @@ fn scaling_down_is_allowed_if_the_client_adds_the_default_tag() -> Outcome {
     let shrink = |image: &str| update(web(1, |task| task.containers[0].image = image.into()));
     assert_rejected(submit(world, &shrink("demo:2")), "require-limits");
     submit(world, &shrink("demo:latest"))
+}
+
+#[test]
+fn a_change_outside_the_task_keeps_the_defaults() -> Outcome {
+    let world = &mut cluster(&[("memory", 100 * MIB)]);
+    configure(world, |it| it.defaults.limits.memory_bytes = 32 * MIB);
+    create(world, web(2, |_| ()))?;
+    let running = world.running();
+    configure(world, |it| {
+        it.defaults.limits.memory_bytes = 64 * MIB;
+        it.defaults.timezone = "Asia/Tokyo".into();
+    });
+    let scheduling = Some(Scheduling { priority: 50, preempts: true, max_disrupted: 1 });
+    submit(world, &update(ServiceSpec { scheduling, ..web(2, |_| ()) }))?;
+    assert_eq!(world.running(), running);
+    assert_rejected(submit(world, &update(web(2, |task| task.force = 1))), "changes the default limits");
+    Ok(())
 }
