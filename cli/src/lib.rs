@@ -269,7 +269,7 @@ impl Command {
             Self::Audit(command) => Box::pin(command.run(cx)),
             Self::Login(command) => Box::pin(command.run(cx)),
             Self::Logout(command) => Box::pin(command.run(cx)),
-            Self::Context(command) => return command.run(cx),
+            Self::Context(command) => Box::pin(command.run(cx)),
             Self::Completion(command) => return command.run(cx),
             Self::Candidates(command) => Box::pin(command.run(cx)),
         };

@@ -5,7 +5,6 @@
 
 use crate::limits::SocketLimits;
 use crate::{Api, Failure, SharedState};
-use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use rswarm_client::Connection;
 use rswarm_control::model::{Identity, IdentityKind};
@@ -25,7 +24,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The daemon's side of one connection to `api-addr`.
 pub trait Authenticator: Send + Sync {
     /// Identifies the client by its certificate, or by the `Authorization` header of a request.
-    fn authenticate(&self, authorization: Option<&str>) -> Result<Identity, Status>;
+    fn authenticate(&self, headers: &HeaderMap) -> Result<Identity, Status>;
 
     /// Connects to the daemon with the permissions of `identity`.
     fn connect(&self, identity: Identity) -> io::Result<UnixStream>;
@@ -92,9 +91,7 @@ impl HttpClient {
                 Ok(api.with_connection(scoped(api.connection.clone())?))
             }),
             Origin::Remote(clients, daemon) => {
-                let authorization =
-                    headers.get(AUTHORIZATION).map(|value| value.to_str().unwrap_or_default());
-                let identity = daemon.authenticate(authorization).map_err(|status| match status.code() {
+                let identity = daemon.authenticate(headers).map_err(|status| match status.code() {
                     tonic::Code::ResourceExhausted => {
                         Failure { status: StatusCode::TOO_MANY_REQUESTS, ..status.into() }
                     }

@@ -2,7 +2,7 @@
 
 use crate::containers::Containers;
 use crate::task_stream::{TaskStream, input};
-use crate::{Api, Call, Failure, Reply, pb};
+use crate::{Api, Call, Failure, Reply, hijack, pb};
 use http::StatusCode;
 use rswarm_formats::docker::get_ignoring_case;
 use rswarm_proto::secret::random_bytes;
@@ -18,6 +18,8 @@ use tokio_stream::wrappers::ReceiverStream;
 const EXECS_MAX: usize = 1_024;
 /// The maximum total size of the retained exec configurations, which can have long arguments.
 const EXECS_BYTES_MAX: usize = 16 << 20;
+/// The exit code of a process whose stream ended before it did. Clients read a missing code as 0.
+const STREAM_LOST_CODE: i32 = 125;
 
 /// The exec instances that clients have created, and the terminals in use.
 #[derive(Default)]
@@ -46,6 +48,19 @@ enum ExecState {
     Running,
     /// The process has exited. Contains the exit code, if known.
     Ended(Option<i32>),
+}
+
+impl ExecState {
+    /// Docker's CLI asks only once its stream has ended, and does not check whether the process still runs.
+    fn exit_code(self, is_docker_cli: bool) -> Result<Option<i32>, Failure> {
+        match self {
+            Self::Ended(code) => Ok(code),
+            Self::Running if is_docker_cli => {
+                Err(Failure::new(StatusCode::CONFLICT, "the connection was closed before the command exited"))
+            }
+            Self::Created | Self::Running => Ok(None),
+        }
+    }
 }
 
 impl Exec {
@@ -123,7 +138,7 @@ struct ExecGuard {
 
 impl ExecGuard {
     fn new(api: &Api, id: &str) -> Self {
-        Self { execs: api.shared.execs.clone(), id: id.to_owned(), code: None }
+        Self { execs: api.shared.execs.clone(), id: id.to_owned(), code: Some(STREAM_LOST_CODE) }
     }
 
     fn finish(mut self, code: Option<i32>) {
@@ -216,15 +231,12 @@ pub(crate) async fn start(api: &Api, call: &mut Call, id: &str) -> Result<Reply,
 /// Connects the client, and registers the terminal's input channel while the process runs.
 fn connect(call: &mut Call, run: ExecGuard, opened: TaskStream) -> Result<Reply, Failure> {
     run.execs.lock_table().terminals.insert(run.id.clone(), opened.input());
-    opened.connect(call, move |code| run.finish(code))
+    opened.connect(call, move |code| run.finish(code.or(Some(STREAM_LOST_CODE))))
 }
 
-pub(crate) fn inspect(api: &Api, id: &str) -> Result<Reply, Failure> {
+pub(crate) fn inspect(api: &Api, call: &Call, id: &str) -> Result<Reply, Failure> {
     let Exec { id, container, stream_config, progress, .. } = api.shared.execs.get(id)?;
-    let code = match progress {
-        ExecState::Ended(code) => code,
-        ExecState::Created | ExecState::Running => None,
-    };
+    let code = progress.exit_code(hijack::is_docker_cli(&call.headers))?;
     Ok(Reply::json(&json!({
         "ID": id,
         "ContainerID": container,
@@ -298,6 +310,12 @@ mod tests {
         let (container, task) = (String::new(), String::new());
         let stream_config = pb::ExecStream::default();
         Exec { id: id.into(), container, task, stream_config, progress: ExecState::Created }
+    }
+
+    #[test]
+    fn the_docker_cli_cannot_take_a_running_exec_for_a_success() {
+        assert!(ExecState::Running.exit_code(true).is_err());
+        assert_eq!(ExecState::Running.exit_code(false).ok(), Some(None));
     }
 
     #[test]

@@ -22,9 +22,9 @@ const RELAY_DELAY: Duration = Duration::from_millis(50);
 pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// Whether a client may lose early output. Docker's own CLI does not.
-pub(crate) fn needs_delay(headers: &HeaderMap) -> bool {
-    !headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Docker-Client/"))
+/// Whether the client is Docker's own CLI, which loses no early output, and reads until the process exits.
+pub(crate) fn is_docker_cli(headers: &HeaderMap) -> bool {
+    headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Docker-Client/"))
 }
 
 /// Returns the connection once the client has read the response headers.

@@ -65,7 +65,7 @@ pub(crate) async fn dispatch(api: &Api, call: &mut Call) -> Result<Reply, Failur
         ("POST", ["containers", name, "stop"]) => containers::stop(api, call, name).await,
         ("POST", ["containers", name, "unpause"]) => containers::set_paused(api, name, What::Unpause).await,
         ("POST", ["containers", name, "wait"]) => containers::wait(api, call, name).await,
-        ("GET", ["exec", id, "json"]) => exec::inspect(api, id),
+        ("GET", ["exec", id, "json"]) => exec::inspect(api, call, id),
         ("POST", ["exec", id, "resize"]) => exec::resize(api, call, id).await,
         ("POST", ["exec", id, "start"]) => exec::start(api, call, id).await,
         ("GET", ["events"]) => events::stream_events(api, call).await,

@@ -108,13 +108,13 @@ impl TaskStream {
             return Ok(self.stream_output(kind, ended));
         }
         let upgrade = call.upgrade().ok_or_else(|| Failure::invalid("this connection cannot be upgraded"))?;
-        let needs_delay = hijack::needs_delay(&call.headers);
+        let is_docker_cli = hijack::is_docker_cli(&call.headers);
         tokio::spawn(async move {
             match upgrade.await {
-                Ok(connection) if needs_delay => {
-                    self.relay(hijack::after_headers(connection).await, ended).await
+                Ok(connection) if !is_docker_cli => {
+                    self.relay(hijack::after_headers(connection).await, false, ended).await
                 }
-                Ok(connection) => self.relay(TokioIo::new(connection), ended).await,
+                Ok(connection) => self.relay(TokioIo::new(connection), true, ended).await,
                 Err(error) => {
                     tracing::debug!(%error, "client disconnected before the connection was upgraded");
                     ended(None);
@@ -131,7 +131,7 @@ impl TaskStream {
     fn stream_output(self, kind: &'static str, ended: impl FnOnce(Option<i32>) + Send + 'static) -> Reply {
         let (near, mut far) = tokio::io::duplex(READ_BUFFER_BYTES);
         let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(CHANNEL_CAPACITY);
-        tokio::spawn(self.relay(near, ended));
+        tokio::spawn(self.relay(near, false, ended));
         tokio::spawn(async move {
             let mut buffer = vec![0; READ_BUFFER_BYTES];
             loop {
@@ -149,7 +149,12 @@ impl TaskStream {
     }
 
     /// Relays bytes in both directions until the process exits or the client disconnects.
-    async fn relay(mut self, connection: impl AsyncRead + AsyncWrite, ended: impl FnOnce(Option<i32>)) {
+    async fn relay(
+        mut self,
+        connection: impl AsyncRead + AsyncWrite,
+        reads_to_end: bool,
+        ended: impl FnOnce(Option<i32>),
+    ) {
         let (mut reader, mut writer) = tokio::io::split(connection);
         let code = match self.start_error.take() {
             Some(failed) => {
@@ -160,7 +165,9 @@ impl TaskStream {
             }
             None => self.copy_both_ways(&mut reader, &mut writer).await,
         };
-        ended(code);
+        // A cut connection ends the input, after which the process may succeed with only part of it.
+        let is_cut = reads_to_end && is_disconnected(&mut writer).await;
+        ended(code.filter(|_| !is_cut));
         let _ = writer.shutdown().await;
     }
 
@@ -200,7 +207,17 @@ impl TaskStream {
                     continue;
                 }
             };
-            let chunk = match message.ok()??.what? {
+            let output = match message {
+                Ok(Some(pb::EnterOutput { what })) => what?,
+                Ok(None) => return None,
+                Err(status) => {
+                    let text =
+                        format!("lost the stream to the container: {}\r\n", Failure::from(status).message);
+                    let _ = writer.write_all(&streams::frame_output(self.tty, true, text.as_bytes())).await;
+                    return None;
+                }
+            };
+            let chunk = match output {
                 Output::Stdout(bytes) => streams::frame_output(self.tty, false, &bytes),
                 Output::Stderr(bytes) => streams::frame_output(self.tty, true, &bytes),
                 Output::Credit(bytes) => {

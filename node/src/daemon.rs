@@ -103,8 +103,8 @@ async fn serve_docker_api_to_users(mut connections: mpsc::Receiver<DockerConnect
 struct DaemonAuthenticator(RemoteAccess);
 
 impl Authenticator for DaemonAuthenticator {
-    fn authenticate(&self, authorization: Option<&str>) -> Result<Identity, tonic::Status> {
-        self.0.authenticate(authorization)
+    fn authenticate(&self, headers: &tonic::codegen::http::HeaderMap) -> Result<Identity, tonic::Status> {
+        self.0.authenticate(headers)
     }
 
     fn connect(&self, identity: Identity) -> std::io::Result<tokio::net::UnixStream> {

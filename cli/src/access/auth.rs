@@ -32,9 +32,9 @@ impl Logout {
             DaemonAddress::Api(address) => address.clone(),
             other => anyhow::bail!("{other} has no logins; select one with `rswarm --context NAME`"),
         };
-        let (context, credentials) = cx.target.stored_login()?;
+        let (context, credentials) = cx.target.stored_login(&address).await?;
         let revoked = revoke(cx, &credentials, &address).await;
-        Credentials::remove(&context)?;
+        Credentials::log_out(&context)?;
         revoked.map_err(|error| {
             Failure::general(format!("deleted the credentials, but cannot revoke the login: {error:#}"))
                 .with_help("if someone may have a copy, ask an admin to run `rswarm user reset`")

@@ -54,7 +54,7 @@ pub enum ContextCommand {
 }
 
 impl ContextCommand {
-    pub fn run(self, cx: &mut Context) -> Result<()> {
+    pub async fn run(self, cx: &mut Context) -> Result<()> {
         match self {
             Self::Create { name, url } => {
                 ContextFile::update(|file| file.add(&name, &url))?;
@@ -86,7 +86,7 @@ impl ContextCommand {
                 })?;
                 Ok(writeln!(cx.out, "{}", names.join("\n"))?)
             }
-            Self::Docker(command) => command.run(cx),
+            Self::Docker(command) => command.run(cx).await,
         }
     }
 }
@@ -127,6 +127,10 @@ impl ContextFile {
                 .with_help("see `rswarm context ls`")
                 .into()),
         }
+    }
+
+    pub(super) fn names(&self) -> Vec<String> {
+        self.hosts.keys().cloned().collect()
     }
 
     /// The names of the contexts with this address.

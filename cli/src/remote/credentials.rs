@@ -52,7 +52,9 @@ impl Credentials {
         match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             // A parser's error may quote the secret.
-            read => serde_json::from_slice(&read.with_context(unreadable)?).ok().with_context(unreadable),
+            read => serde_json::from_slice::<Option<Self>>(&read.with_context(unreadable)?)
+                .ok()
+                .with_context(unreadable),
         }
     }
 
@@ -68,6 +70,17 @@ impl Credentials {
             fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))?;
         }
         Ok(())
+    }
+
+    /// Replaces a context's credentials with a file that records the logout.
+    pub fn log_out(context: &str) -> Result<()> {
+        Self::remove(context)?;
+        write_private(&path(context)?, "null")
+    }
+
+    /// Whether a context has credentials, or had them until a logout.
+    pub fn has_file(context: &str) -> bool {
+        path(context).is_ok_and(|path| path.exists())
     }
 
     pub async fn connect(&self, address: &ApiAddress) -> Result<Connection> {

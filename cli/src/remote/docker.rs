@@ -24,9 +24,9 @@ const SOCKET_NAME: &str = "docker.sock";
 const LOGIN_DESCRIPTION: &str = "rswarm auth login";
 
 impl Docker {
-    pub fn run(self, cx: &mut Context) -> Result<()> {
+    pub async fn run(self, cx: &mut Context) -> Result<()> {
         if let DaemonAddress::Api(address) = &cx.target.address {
-            let (name, credentials) = cx.target.stored_login()?;
+            let (name, credentials) = cx.target.stored_login(address).await?;
             anyhow::ensure!(
                 self.name.is_none_or(|it| it == name),
                 "this login's Docker context must be named {name}"

@@ -44,8 +44,8 @@ impl Target {
             (DaemonAddress::Unix(socket), None) => Connection::open(socket).await?,
             (DaemonAddress::Ssh(address), None) => address.connect().await?,
             (DaemonAddress::Api(address), None) => {
-                let (context, credentials) = self.stored_login()?;
-                credentials.connect_and_renew(address, context).await?
+                let (context, credentials) = self.stored_login(address).await?;
+                credentials.connect_and_renew(address, context).await.map_err(suggest_other_manager)?
             }
             (DaemonAddress::Api(address), Some(token)) => {
                 connect_with_token(address, &token.to_string_lossy()).await?
@@ -60,13 +60,17 @@ impl Target {
         Ok(self.namespace.iter().try_fold(connection, |it, namespace| it.with_namespace(namespace))?)
     }
 
-    /// The name and the credentials of the selected context, or of the only one with the selected address.
-    pub(crate) fn stored_login(&self) -> Result<(String, Credentials)> {
-        let mut logins = Vec::new();
-        for name in ContextFile::load()?.names_of(&self.address) {
+    /// The name and the credentials of the selected context, or else of a login to the same address or cluster.
+    pub(crate) async fn stored_login(&self, address: &ApiAddress) -> Result<(String, Credentials)> {
+        let (file, mut logins) = (ContextFile::load()?, Vec::new());
+        for name in file.names_of(&self.address) {
             if self.context.as_ref().is_none_or(|selected| *selected == name) {
                 logins.extend(Credentials::load(&name)?.map(|credentials| (name, credentials)));
             }
+        }
+        // After a logout, a context must not act as another user.
+        if logins.is_empty() && !self.context.as_deref().is_some_and(Credentials::has_file) {
+            logins = cluster_logins(&file, address).await?;
         }
         anyhow::ensure!(
             logins.len() < 2,
@@ -79,6 +83,33 @@ impl Target {
                 .into()
         })
     }
+}
+
+/// The logins whose root certificate the manager has, or just the current context's. This sends no credentials.
+async fn cluster_logins(file: &ContextFile, address: &ApiAddress) -> Result<Vec<(String, Credentials)>> {
+    let mut logins = Vec::new();
+    for name in file.names() {
+        let Some(credentials) = Credentials::load(&name)? else { continue };
+        match address.connect(&credentials.ca_hash, None).await {
+            Ok(_) if name == file.current() => return Ok(vec![(name, credentials)]),
+            Ok(_) => logins.push((name, credentials)),
+            Err(error) if error.code == Code::Unauthenticated => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    anyhow::ensure!(
+        logins.len() < 2,
+        "you have several logins to this cluster; select one with `rswarm context use`, and add -H {address}"
+    );
+    Ok(logins)
+}
+
+/// The user chooses the manager, because commands such as `leave` and `volume rm` act on the node that they reach.
+fn suggest_other_manager(mut error: anyhow::Error) -> anyhow::Error {
+    if let Some(Error { code: Code::Unavailable, help, .. }) = error.downcast_mut::<Error>() {
+        *help = Some("your login works with every manager; select another with -H tcp://HOST".into());
+    }
+    error
 }
 
 async fn connect_with_token(address: &ApiAddress, text: &str) -> Result<Connection> {

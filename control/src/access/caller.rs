@@ -1,7 +1,9 @@
 //! An authenticated client with its current permissions.
 
 use super::Action;
-use crate::model::{ALL_NAMESPACES, AccessRole, Grant, Identity, IdentityKind, namespace_of};
+use crate::model::{
+    ALL_NAMESPACES, AccessRole, DEFAULT_NAMESPACE, Grant, Identity, IdentityKind, namespace_of,
+};
 use crate::rejection::Rejection;
 use crate::spelling::sanitize_for_display;
 use std::fmt;
@@ -132,6 +134,23 @@ impl Caller {
         }
     }
 
+    /// Whether an open call may continue with the grants of `current`. Only the grants that allow its action in the
+    /// selected namespace matter, or in any if it selects none.
+    pub fn may_continue(&self, action: Action, current: &Self) -> bool {
+        // These calls can name a volume outside the selected namespace.
+        let scope =
+            self.scope.as_deref().filter(|_| !matches!(action, Action::WriteVolume | Action::WriteBackup));
+        let is_kept = |grant: &Grant| {
+            let namespace = scope.unwrap_or(&grant.namespace);
+            let is_used =
+                grant.allows(action) && [ALL_NAMESPACES, namespace].contains(&grant.namespace.as_str());
+            !is_used
+                || current.role_in(namespace) >= Some(grant.role)
+                    && (grant.excludes_logs || current.can(Action::ReadLogs, namespace))
+        };
+        self.grants.iter().all(is_kept) && (current.is_cluster_admin() || !self.is_cluster_admin())
+    }
+
     fn denial(&self, action: Action, namespace: Option<&str>) -> Rejection {
         let role = action.role();
         let has_role = namespace.map_or(!self.grants.is_empty(), |it| self.role_in(it).is_some());
@@ -142,6 +161,14 @@ impl Caller {
             Some(namespace) => format!("the {role} role in namespace {}", sanitize_for_display(namespace)),
             None => format!("the {role} role"),
         };
-        Rejection::Denied(format!("{} may not {}: that needs {needed}", self.identity, action.description()))
+        let implicit =
+            if self.scope.is_some() { self.identity.home_namespace.as_str() } else { DEFAULT_NAMESPACE };
+        let has_alternative = namespace == Some(implicit) && self.grants.iter().any(|it| it.allows(action));
+        let hint = if has_alternative { "; select another namespace with --namespace" } else { "" };
+        Rejection::Denied(format!(
+            "{} may not {}: that needs {needed}{hint}",
+            self.identity,
+            action.description()
+        ))
     }
 }

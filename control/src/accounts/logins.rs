@@ -2,7 +2,7 @@
 
 use super::AccountAction;
 use super::records::{ACCOUNTS_MAX, Changes, delete, find, new_account, put, require};
-use super::resolve::session_grants;
+use super::resolve::{only_namespace, session_grants};
 use crate::model::AccountKind::{Group, Token, User};
 use crate::model::{ALL_NAMESPACES, Account, Identity, IdentityKind, LoginSession, OIDC_USER_PREFIX};
 use crate::rejection::Rejection;
@@ -94,7 +94,7 @@ pub(super) fn log_in(state: &State, action: &AccountAction, login: &Login) -> Ch
     if user.disabled {
         return Err(Rejection::Denied(format!("user {name} is disabled")));
     }
-    let session = LoginSession {
+    let mut session = LoginSession {
         id: login.session_id,
         csr_hash: login.csr_hash.clone(),
         expires_at: now.after(session_lifetime(&login.credential, ttl)),
@@ -104,6 +104,9 @@ pub(super) fn log_in(state: &State, action: &AccountAction, login: &Login) -> Ch
         server_ip: login.server_ip.map(|ip| ip.to_string()).unwrap_or_default(),
     };
     check_roles(state, &user, &session)?;
+    if session.home_namespace.is_empty() {
+        session.home_namespace = default_home(state, &user, &session);
+    }
     user.sessions.retain(|it| it.expires_at > now && it.csr_hash != session.csr_hash);
     user.sessions.push(session);
     user.sessions.drain(..user.sessions.len().saturating_sub(SESSIONS_MAX));
@@ -183,6 +186,17 @@ fn select_groups(state: &State, claimed: &[String]) -> Vec<String> {
     let ranked: BTreeSet<_> =
         valid.map(|group| (state.account(&Group.key(group)).is_none(), group)).collect();
     ranked.into_iter().take(GROUPS_MAX).map(|(_, group)| group.clone()).collect()
+}
+
+/// Where a session's commands act. It is stored, because any namespace's admin can change the user's grants.
+fn default_home(state: &State, user: &Account, session: &LoginSession) -> String {
+    let grants = session_grants(state, user, session);
+    let previous = user.sessions.last().map(|it| &it.home_namespace);
+    match (previous, only_namespace(&grants)) {
+        (Some(home), _) if grants.iter().any(|grant| grant.namespace == *home) => home.clone(),
+        (_, only) if only.is_empty() && !grants.is_empty() => ALL_NAMESPACES.to_owned(),
+        (_, only) => only,
+    }
 }
 
 fn check_roles(state: &State, user: &Account, session: &LoginSession) -> Result<(), Rejection> {

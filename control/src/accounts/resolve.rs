@@ -116,7 +116,7 @@ pub(super) fn session_grants(state: &State, user: &Account, session: &LoginSessi
 }
 
 /// The namespace that all the grants are for; empty if there is none.
-fn only_namespace(grants: &[Grant]) -> String {
+pub(super) fn only_namespace(grants: &[Grant]) -> String {
     let first = grants.first().map(|grant| &grant.namespace).filter(|first| *first != ALL_NAMESPACES);
     first.filter(|first| grants.iter().all(|grant| grant.namespace == **first)).cloned().unwrap_or_default()
 }

@@ -1,7 +1,7 @@
 //! Users, groups, API tokens and logins.
 
 use crate::world::World;
-use rswarm_control::access::Caller;
+use rswarm_control::access::{Action, Caller};
 use rswarm_control::accounts::{
     self, AccessUpdate, AccountAction, AccountOperation as Op, Login, LoginCredential,
 };
@@ -130,6 +130,40 @@ fn disable(name: &str) -> Op {
 #[track_caller]
 fn fails<T: std::fmt::Debug>(result: Result<T, String>, expected: &str) {
     assert!(result.as_ref().is_err_and(|error| error.contains(expected)), "{result:?}");
+}
+
+#[test]
+fn a_grant_from_another_team_does_not_move_a_user() {
+    let (mut team, name) = (Team::new(), accounts::oidc_user_name("ann"));
+    team.set_issuer(ISSUER).unwrap();
+    team.root(grant(Group, "team", Editor, "shop")).unwrap();
+    team.log_in(&name, oidc(ISSUER)).unwrap();
+    team.root(grant(Group, "team", Viewer, "blog")).unwrap();
+    assert_eq!(accounts::user_identity(&team.world.state, &name, 1, team.now).home_namespace, "shop");
+    team.now.0 += HOUR_MS;
+    let next = team.log_in(&name, oidc(ISSUER)).unwrap();
+    assert_eq!(next.home_namespace, "shop");
+    let denied = team.resolve(&next).unwrap().require(Action::WriteStack, "default");
+    fails(denied.map_err(|error| error.to_string()), "--namespace");
+}
+
+#[test]
+fn a_call_ends_only_with_a_grant_that_it_may_use() {
+    let after = Caller::user("ann", Editor, "shop");
+    for (role, namespace, scope, action, continues) in [
+        (Admin, "blog", Some("shop"), Action::Exec, true),
+        (Viewer, "*", Some("shop"), Action::ReadLogs, true),
+        (Admin, "blog", Some("shop"), Action::WriteVolume, false),
+        (Viewer, "blog", None, Action::Exec, true),
+        (Viewer, "blog", None, Action::ReadEvents, false),
+        (Viewer, "*", Some("blog"), Action::ReadLogs, false),
+        (Admin, "*", Some("shop"), Action::Exec, false),
+    ] {
+        let grants = vec![Grant::new(Editor, "shop"), Grant::new(role, namespace)];
+        let mut before = Caller::new(after.identity.clone(), grants);
+        before.scope = scope.map(Into::into);
+        assert_eq!(before.may_continue(action, &after), continues, "{before:?}");
+    }
 }
 
 #[test]

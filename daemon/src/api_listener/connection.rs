@@ -8,9 +8,12 @@ use crate::manager::cluster::Cluster;
 use crate::membership::Daemon;
 use crate::rpc::dial::ALPN;
 use anyhow::{Context, Result};
+use http::HeaderMap;
+use http::header::{AUTHORIZATION, UPGRADE};
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::accounts;
-use rswarm_control::model::{Grant, Identity, IdentityKind};
+use rswarm_control::model::{ALL_NAMESPACES, Identity, IdentityKind};
+use rswarm_proto::headers::NAMESPACE;
 use rustix::net::sockopt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -35,7 +38,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// A Docker client's connection. It is closed when the client loses a permission.
+/// A Docker client's connection. It is closed when the client loses a permission that its request may use.
 pub struct DockerConnection {
     /// Plaintext HTTP/1.1.
     pub stream: UnixStream,
@@ -49,15 +52,16 @@ pub struct RemoteAccess {
     daemon: Arc<Daemon>,
     /// The user in the client's certificate, or an anonymous identity.
     identity: Identity,
-    /// The caller of the latest Docker request.
-    latest: watch::Sender<Option<Caller>>,
+    /// The caller of the latest Docker request, and the least that the request needs.
+    latest: watch::Sender<Option<(Caller, Action)>>,
 }
 
 impl RemoteAccess {
-    /// The client of a request with this `Authorization` header. A certificate takes precedence.
-    pub fn authenticate(&self, authorization: Option<&str>) -> Result<Identity, Status> {
+    /// The client of a request with these headers. A certificate takes precedence over a token.
+    pub fn authenticate(&self, headers: &HeaderMap) -> Result<Identity, Status> {
         let state = local_cluster(&self.daemon)?.state();
-        let identity = match authorization {
+        let header = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+        let identity = match header(AUTHORIZATION.as_str()) {
             _ if self.identity.kind != IdentityKind::Anonymous => self.identity.clone(),
             Some(header) => authentication::authenticate_bearer(&state, &self.identity, header)?,
             None => {
@@ -66,9 +70,12 @@ impl RemoteAccess {
                 ));
             }
         };
-        self.latest.send_replace(Some(
-            accounts::resolve(&state, &identity, now()).map_err(Status::unauthenticated)?,
-        ));
+        let mut caller = accounts::resolve(&state, &identity, now()).map_err(Status::unauthenticated)?;
+        let scope = header(NAMESPACE).unwrap_or(&identity.home_namespace);
+        caller.scope = (!matches!(scope, "" | ALL_NAMESPACES)).then(|| scope.to_owned());
+        // Only editors take over a connection. The gRPC calls behind any request are checked separately.
+        let is_hijack = headers.contains_key(UPGRADE) && caller.require_in_scope(Action::Exec).is_ok();
+        self.latest.send_replace(Some((caller, if is_hijack { Action::Exec } else { Action::ReadObjects })));
         Ok(identity)
     }
 
@@ -82,12 +89,8 @@ impl RemoteAccess {
     }
 
     fn has_lost_permission(&self) -> bool {
-        self.latest.borrow().as_ref().is_some_and(|before| {
-            let Some(after) = self.current_caller(&before.identity) else { return true };
-            before.grants().iter().any(|Grant { namespace, role, excludes_logs }| {
-                after.role_in(namespace) < Some(*role)
-                    || !(*excludes_logs || after.can(Action::ReadLogs, namespace))
-            })
+        self.latest.borrow().as_ref().is_some_and(|(before, action)| {
+            self.current_caller(&before.identity).is_none_or(|after| !before.may_continue(*action, &after))
         })
     }
 

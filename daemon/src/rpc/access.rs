@@ -5,6 +5,7 @@ mod denials;
 mod freshness;
 mod identify;
 mod revocation;
+mod target;
 #[cfg(test)]
 mod tests;
 
@@ -19,7 +20,7 @@ use futures_util::future::BoxFuture;
 use http::HeaderValue;
 use http::request::Parts;
 use revocation::OpenCalls;
-use rswarm_control::access::Caller;
+use rswarm_control::access::{Action, Caller};
 use rswarm_control::accounts;
 use rswarm_control::ids::NodeId;
 use rswarm_control::model::{ALL_NAMESPACES, Identity, IdentityKind, is_namespace_name};
@@ -107,7 +108,16 @@ where
             let (mut head, body) = request.into_parts();
             let (rule, denials) = match admit(&mut head, &*roles).await {
                 Ok(admitted) => admitted,
-                Err(status) => return Ok(status.into_http()),
+                Err(status) => {
+                    if let Some(denials) = head.extensions.remove::<Denials>() {
+                        denials.record_unread(body, status.message().to_owned()).await;
+                    }
+                    return Ok(status.into_http());
+                }
+            };
+            let body = match &denials {
+                Some(denials) => denials.observe_request(body),
+                None => body,
             };
             let body = match rule {
                 Rule::Login => Body::new(http_body_util::Limited::new(body, LOGIN_BYTES_MAX)),
@@ -116,8 +126,11 @@ where
             let revocable =
                 head.extensions.get::<Arc<Caller>>().filter(|it| has_account(&it.identity)).cloned();
             let request = http::Request::from_parts(head, body);
+            let action = rule.action().unwrap_or(Action::ReadObjects);
             let response = match revocable {
-                Some(caller) => open_calls.serve(caller, request, move |request| inner.call(request)).await?,
+                Some(caller) => {
+                    open_calls.serve(caller, action, request, move |request| inner.call(request)).await?
+                }
                 None => inner.call(request).await?,
             };
             Ok(match denials {
@@ -128,7 +141,7 @@ where
     }
 }
 
-/// Authorizes a call, and adds its caller to the extensions.
+/// Authorizes a call, and adds its caller to the extensions. A denial that must be recorded adds its [`Denials`].
 async fn admit(head: &mut Parts, roles: &dyn Roles) -> Result<(Rule, Option<Denials>), Status> {
     let (uri, peer) = (head.uri.clone(), peer_in(&head.extensions)?);
     let path = uri.path();
@@ -156,7 +169,9 @@ async fn admit(head: &mut Parts, roles: &dyn Roles) -> Result<(Rule, Option<Deni
     let is_audited = !caller.is_cluster_admin() && !claims.is_forwarded() && roles.cluster_state().is_some();
     let denials = is_audited.then(|| Denials::new(caller.clone(), action, path));
     if let Err(rejection) = caller.require_in_scope(action) {
-        denials.iter().for_each(|denials| denials.record(&rejection.to_string()));
+        if let Some(denials) = denials {
+            head.extensions.insert(denials);
+        }
         return Err(denials::with_help(&rejection, &caller, action, path));
     }
     if let Some(scope) = &caller.scope {

@@ -77,7 +77,8 @@ impl Control {
             (AccessToken::generate(kind, &ca_hash, name), u64::from_le_bytes(random_bytes()));
         let expires_at = lifetime.map(|lifetime| now().after(lifetime));
         let hashed = HashedToken { id: token_id, secret_hash: token.secret_hash(), ca_hash, expires_at };
-        let state = self.change_accounts(id, operation(hashed), false).await?;
+        let operation = operation(hashed);
+        let state = self.change_accounts(id, operation.clone(), false).await?;
         let (key, fix) = match kind {
             TokenKind::Api => (Token.key(name), "remove it and create it again"),
             TokenKind::OneTime => (User.key(name), "run `rswarm user reset`"),
@@ -107,6 +108,7 @@ impl Control {
                 .into_iter()
                 .filter(|(applies, _)| *applies)
                 .map(|(_, text)| text.into())
+                .chain(token_warning(&state, self.caller(), &operation))
                 .collect(),
         }))
     }
@@ -116,6 +118,7 @@ impl Control {
 fn token_warning(state: &State, caller: &Caller, operation: &Op) -> Option<String> {
     let (kind, name, effect) = match operation {
         Op::SetDisabled { name, disabled: true } => (User, name, "are suspended too"),
+        Op::ResetUser { name, .. } => (User, name, "stay valid until `rswarm token rm` removes them"),
         Op::RemoveUser { name } => (User, name, "were removed too"),
         Op::RemoveToken { name, .. } => (Token, name, "were removed too"),
         Op::Revoke { kind, name, grant } if grant.role == AccessRole::Admin => {

@@ -11,7 +11,6 @@ use http::{Request, Response};
 use hyper::body::{Body as _, Frame};
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::accounts;
-use rswarm_control::model::Grant;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::task::{Context, Poll};
@@ -32,6 +31,7 @@ pub(super) struct OpenCalls {
 
 struct Call {
     caller: Arc<Caller>,
+    action: Action,
     revoked: OnceLock<Status>,
     /// The bodies and their readers, by [`Direction`].
     bodies: [Mutex<Option<Body>>; 2],
@@ -53,15 +53,17 @@ impl OpenCalls {
         Arc::new(Self { roles, calls: Mutex::default() })
     }
 
-    /// Serves a call for as long as its caller keeps its grants.
+    /// Serves a call for as long as its caller keeps the grants that it may use.
     pub(super) async fn serve<E, F: Future<Output = Result<Response<Body>, E>>>(
         self: Arc<Self>,
         caller: Arc<Caller>,
+        action: Action,
         request: Request<Body>,
         handle: impl FnOnce(Request<Body>) -> F,
     ) -> Result<Response<Body>, E> {
         let call = Call {
             caller,
+            action,
             revoked: OnceLock::new(),
             bodies: Default::default(),
             readers: Default::default(),
@@ -97,8 +99,10 @@ impl OpenCalls {
             tokio::time::sleep(CHECK_INTERVAL).await;
             failed.into_iter().for_each(|(call, status)| call.revoke(status));
             let Some(open) = self.prune() else { return };
-            failed =
-                open.into_iter().filter_map(|it| self.check(&it.caller).err().map(|why| (it, why))).collect();
+            failed = open
+                .into_iter()
+                .filter_map(|it| self.check(&it.caller, it.action).err().map(|why| (it, why)))
+                .collect();
         }
     }
 
@@ -120,14 +124,10 @@ impl OpenCalls {
         }
     }
 
-    fn check(&self, caller: &Caller) -> Result<(), Status> {
+    fn check(&self, caller: &Caller, action: Action) -> Result<(), Status> {
         let state = self.roles.cluster_state().ok_or_else(freshness::not_a_manager)?;
         let current = accounts::resolve(&state, &caller.identity, now()).map_err(Status::unauthenticated)?;
-        let is_kept = |grant: &Grant| {
-            current.role_in(&grant.namespace) >= Some(grant.role)
-                && (grant.excludes_logs || current.can(Action::ReadLogs, &grant.namespace))
-        };
-        if caller.grants().iter().all(is_kept) {
+        if caller.may_continue(action, &current) {
             return Ok(());
         }
         Err(Status::permission_denied(format!(

@@ -199,10 +199,15 @@ async fn streams_that_nobody_reads_end_within_a_second_of_losing_access() {
         let cluster = Arc::new(Cluster(ArcSwap::new(state_with_token(editor.clone(), None))));
         let caller = Arc::new(Caller::new(Identity::new(IdentityKind::Token, "ci"), vec![editor.clone()]));
         let ((input, request), (output, response), mut held) = (stream(), stream(), None);
-        let served = OpenCalls::new(cluster.clone()).serve(caller, http::Request::new(request), |request| {
-            held = Some(request);
-            std::future::ready(Ok::<_, ()>(http::Response::new(response)))
-        });
+        let served = OpenCalls::new(cluster.clone()).serve(
+            caller,
+            Action::ReadObjects,
+            http::Request::new(request),
+            |request| {
+                held = Some(request);
+                std::future::ready(Ok::<_, ()>(http::Response::new(response)))
+            },
+        );
         let response = served.await.expect("a response");
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert!(!input.is_closed() && !output.is_closed());

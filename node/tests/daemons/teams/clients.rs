@@ -69,6 +69,7 @@ fn disable_during(node: &Node<'_>, user: &str, scripts: &[&str]) {
 fn a_viewer_reads_one_namespace_until_they_are_disabled() {
     let Some(sandbox) = Sandbox::open() else { return };
     let node = manager_with_user(&sandbox, "viewer");
+    let host = format!("tcp://{}", super::api_address(&node));
     let renew = r#"old=$(cat .docker/contexts/tls/*/docker/cert.pem)
         sed -i -E 's/("renew_at_ms": )[0-9]+/\10/' .config/rswarm/credentials/prod.json
         rswarm auth whoami; test "$old" != "$(cat .docker/contexts/tls/*/docker/cert.pem)""#;
@@ -79,6 +80,10 @@ fn a_viewer_reads_one_namespace_until_they_are_disabled() {
             "600\n600",
         ),
         (renew, 0, "viewer in shop"),
+        ("sed -i s/:2378/:2379/ .config/rswarm/contexts.json; rswarm service ls", 1, "-H tcp://HOST"),
+        (&format!("rswarm -H {host} auth whoami"), 0, "viewer in shop"),
+        (&format!("rswarm context create c2 {host}; rswarm --context c2 auth whoami"), 0, "viewer in shop"),
+        ("sed -i s/:2379/:2378/ .config/rswarm/contexts.json", 0, ""),
         ("echo [$(rswarm service ls --format {{.Name}})]", 0, "[web]"),
         ("echo [$(rswarm candidates -- rswarm logs --namespace '*' '')]", 0, "[shop/web shop/web.1]"),
         ("for c in logs why inspect top 'service ps'; do rswarm $c web; done", 0, ""),
@@ -119,8 +124,16 @@ fn the_docker_cli_works_with_the_context_of_a_login() {
     ];
     expect(&node, "editor", &scripts);
     let exec = "docker exec web.1 /rswarm demo --port 0 --no-echo";
+    let mut cut = spawn(&node, "editor", exec);
+    cut.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("output");
+    run(&node, "role revoke editor --user editor --namespace shop");
+    let cut = cut.wait_with_output().expect("it exits");
+    assert!(matches!(cut.status.code(), Some(1 | 125)), "{cut:?}");
+    run(&node, "role grant admin --user editor --namespace shop");
+    expect(&node, "editor", &[("rswarm token create ci --role viewer", 0, "")]);
     disable_during(&node, "editor", &["docker service logs -f web", exec]);
     expect(&node, "editor", &[("docker service ls", 1, "disabled")]);
+    assert!(node.rswarm(&["user", "reset", "editor"]).err.contains("shop/ci"));
 }
 
 #[test]
