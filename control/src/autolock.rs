@@ -65,8 +65,11 @@ pub fn pending_managers(state: &State) -> impl Iterator<Item = (&Arc<Node>, &'st
     managers.filter_map(move |node| match key_id_of(state, node.id) {
         key_id if key_id == wanted => None,
         "" => Some((node, "has not locked its keys yet, so its disk still exposes the cluster's secrets")),
-        _ => Some((node, "still needs an earlier unlock key; keep that key until it has caught up, or remove the node if \
-             it is permanently down or was replaced by a restore")),
+        _ => Some((
+            node,
+            "still needs an earlier unlock key; keep that key until it has caught up, or remove the node if \
+             it is permanently down or was replaced by a restore",
+        )),
     })
 }
 

@@ -29,14 +29,12 @@ pub async fn serve(
     stop: CancellationToken,
 ) -> Result<()> {
     let path = path.to_owned();
-    let socket = background::spawn_blocking(move || bind_socket_file(&path, group.as_deref())).await??;
-    // Nobody can connect before this, while the file still has other permissions.
-    let listener = socket.listen(BACKLOG).context("cannot listen on the Unix socket")?;
+    let listener = background::spawn_blocking(move || bind_socket_file(&path, group.as_deref())).await??;
     background::spawn(stop.run_until_cancelled_owned(accept_clients(listener, grant, connector)));
     Ok(())
 }
 
-fn bind_socket_file(path: &Path, group: Option<&str>) -> Result<UnixSocket> {
+fn bind_socket_file(path: &Path, group: Option<&str>) -> Result<UnixListener> {
     let name = path.display();
     let group = group.map(group_id).transpose()?;
     if let Some(dir) = path.parent() {
@@ -63,7 +61,8 @@ fn bind_socket_file(path: &Path, group: Option<&str>) -> Result<UnixSocket> {
         std::os::unix::fs::lchown(path, None, group)
             .with_context(|| format!("cannot set the group of {name}"))?;
     }
-    Ok(socket)
+    // Nobody can connect before this, while the file still has other permissions.
+    socket.listen(BACKLOG).with_context(|| format!("cannot listen on {name}"))
 }
 
 fn group_id(group: &str) -> Result<u32> {

@@ -213,7 +213,11 @@ impl Node<'_> {
         let child =
             self.sandbox.netns.run(|| command.spawn()).expect("the namespace").expect("the binary runs");
         self.child = Some(child);
-        self.until("its daemon responds", |node| node.rswarm(&["version"]).code == 0 && node.socket_exists());
+        self.until("its daemon responds", |node| {
+            node.socket_exists()
+                && std::os::unix::net::UnixStream::connect(node.socket()).is_ok()
+                && node.rswarm(&["version"]).code == 0
+        });
     }
 
     pub fn socket_exists(&self) -> bool {

@@ -120,7 +120,7 @@ fn the_docker_cli_works_with_the_context_of_a_login() {
         ("docker swarm leave --force", 1, "cluster admin"),
         (stack, 0, "app_db"),
         (&format!("{as_root} stack rm app; {as_root} stack services shop/app"), 0, "shop/app_db"),
-        (&format!("{as_root} service update -d --label-add a=b shop/web; {as_root} ps"), 0, "shop.web.1."),
+        (&format!("{as_root} ps; {as_root} service update -q --label-add a=b shop/web"), 0, "shop.web.1."),
     ];
     expect(&node, "editor", &scripts);
     let exec = "docker exec web.1 /rswarm demo --port 0 --no-echo";
