@@ -64,8 +64,10 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) -> Option<Change> {
         true
     };
     let (mut waiting, mut preemption) = (Vec::new(), None);
+    let mut has_stale_obstacles = false;
     for task in pending {
         if assign(builder, &mut node_set, &task) {
+            has_stale_obstacles |= preemption.as_ref().is_some_and(Preemption::has_obstacles);
             continue;
         }
         let preemption = preemption.get_or_insert_with(|| Preemption::new(builder.state()));
@@ -89,6 +91,11 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) -> Option<Change> {
         if waiting.len() == before {
             break;
         }
+        has_stale_obstacles |= preemption.has_obstacles();
+    }
+    // Later placements can change what an earlier task could preempt.
+    if has_stale_obstacles {
+        return schedule(builder);
     }
     // The reasons for waiting are determined last, as they depend on all placements.
     let mut notes = BTreeMap::new();

@@ -65,6 +65,11 @@ impl Preemption {
         }
     }
 
+    /// Whether any task has looked for victims in vain.
+    pub(super) fn has_obstacles(&self) -> bool {
+        !self.obstacles.is_empty()
+    }
+
     /// Why these tasks preempt nothing, although there are services with a lower priority.
     pub(super) fn obstacle(&self, key: &GroupKey) -> Option<&'static str> {
         self.obstacles.get(key).copied().filter(|obstacle| !obstacle.is_empty())
