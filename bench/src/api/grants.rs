@@ -71,7 +71,9 @@ async fn time_pairs(clients: &mut [Client; 2], list: List, trials: usize) -> Res
             let (count, expected) = match list {
                 List::Services => (client.services(&[]).await?.services.len(), SERVICES),
                 List::Tasks => (client.tasks(Default::default()).await?.tasks.len(), SERVICES * REPLICAS),
-                List::Nodes => (client.nodes().await?.nodes.len(), 1),
+                List::Nodes => {
+                    (client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner().nodes.len(), 1)
+                }
             };
             pair[index] = started_at.elapsed().as_secs_f64();
             ensure!(count == expected, "a list has {count} objects, expected {expected}");

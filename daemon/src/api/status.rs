@@ -10,7 +10,7 @@ use crate::manager::leader_hint;
 use crate::member::{FORCE_LEAVE_HINT, Member};
 use crate::membership::{Daemon, Membership};
 use rswarm_containers::wall_clock;
-use rswarm_control::access::{Caller, view};
+use rswarm_control::access::Caller;
 use rswarm_control::model::{Availability, NodeStatus, Role};
 use rswarm_control::problems::Kind;
 use rswarm_control::state::State;
@@ -108,7 +108,8 @@ pub(super) fn status(daemon: &Daemon, caller: &Caller, request: pb::StatusReques
                     !loss.shortfalls.is_empty()
                 });
                 if !caller.sees_everything() {
-                    headroom.pinned_tasks = headroom::count_pinned_tasks(&view(&state, caller));
+                    headroom.pinned_tasks =
+                        headroom::count_pinned_tasks(&manager.cluster().view_for(state, caller));
                 }
                 response.spare = Some((&headroom).into());
             }
@@ -126,7 +127,7 @@ pub(super) fn status(daemon: &Daemon, caller: &Caller, request: pb::StatusReques
         response.problems.extend(local_tasks::stopped_tasks_problem(&tasks));
         response.local_tasks = Some(tasks);
     }
-    let state = manager.map(|manager| view(&manager.cluster().state(), caller));
+    let state = manager.map(|manager| manager.cluster().view_for(manager.cluster().state(), caller));
     let leaderless = Some(Timestamp(response.leaderless_since_ms)).filter(|since| since.0 != 0);
     problems::add_to_status(
         &problems::collect_problems(&member, caller, state.as_deref(), &response.problems, leaderless),
@@ -223,7 +224,7 @@ fn manager_status(
         None => local_tasks::with_local_reports(manager.cluster().state(), member),
     };
     // Nothing below contains a value that would be masked.
-    let state = if caller.sees_everything() { state } else { view(&state, caller) };
+    let state = if caller.sees_everything() { state } else { manager.cluster().view_for(state, caller) };
     // List full disks first: if they caused the quorum loss, freeing space is the fix.
     disk_problems(manager, &state, response);
     response.role = pb::Role::Manager.into();

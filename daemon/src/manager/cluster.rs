@@ -170,6 +170,11 @@ impl Cluster {
         bound
     }
 
+    /// A caller's view of a state, which is cached while the state is current.
+    pub fn view_for(&self, state: Arc<State>, caller: &Caller) -> Arc<State> {
+        self.view.views.view(state, caller)
+    }
+
     /// The manager's own handle, which reads and changes everything.
     pub fn unrestricted(&self) -> Self {
         let mut unbound = self.clone();
