@@ -8,7 +8,7 @@ use rswarm_control::access::Action;
 use rswarm_control::admission::Request;
 use rswarm_control::image_access::{find_privileged, has_same_image, mark_private_images, submitted_specs};
 use rswarm_control::images::retained_images;
-use rswarm_control::model::{ContainerSpec, namespace_of};
+use rswarm_control::model::{ContainerSpec, DEFAULT_NAMESPACE, namespace_of};
 use rswarm_control::state::State;
 use rswarm_control::{namespaces, uploads};
 use std::collections::BTreeSet;
@@ -20,7 +20,7 @@ impl Control {
     /// This also covers saved plans and stacks whose names are not resolved.
     pub(super) async fn check_sources(&self, operation: &mut Request) -> Result<(), Status> {
         let (state, caller) = (self.cluster()?.unrestricted().state(), self.caller());
-        let mut pinned = BTreeSet::new();
+        let mut images = BTreeSet::new();
         for (spec, before) in submitted_specs(&state, operation) {
             mark_private_images(&state, caller, spec, before);
             let namespace = namespace_of(&spec.name);
@@ -31,21 +31,24 @@ impl Control {
             for container in &spec.task.containers {
                 if !before.is_some_and(|it| it.task.containers.iter().any(|it| has_same_image(it, container)))
                 {
-                    pinned.extend(pinned_reference(container).map(|image| (namespace.to_owned(), image)));
+                    // A worker would resolve an unknown tag among the images of a removed namespace of this name.
+                    let image = fetched_reference(container)
+                        .filter(|it| it.digest().is_some() || namespace != DEFAULT_NAMESPACE);
+                    images.extend(image.map(|image| (namespace.to_owned(), image)));
                 }
             }
         }
-        if !pinned.is_empty() {
+        if !images.is_empty() {
             for image in retained_images(&state) {
                 if let Some(known) = image.namespace.clone().zip(crate::blobs::parse_reference(&image)) {
-                    pinned.remove(&known);
+                    images.remove(&known);
                 }
             }
         }
-        for (namespace, image) in pinned {
+        for (namespace, image) in images {
             let name = image.familiar_string();
             namespaces::check_image(&state, &namespace, &name).map_err(rejected)?;
-            self.confirm_digest(&namespace, &image).await.map_err(|why| {
+            self.confirm_image(&namespace, &image).await.map_err(|why| {
                 Status::failed_precondition(format!(
                     "namespace {namespace} has no image {name}: {why}\nhelp: build or load it on a manager, or store \
                      the registry's credentials with `rswarm login`"
@@ -109,9 +112,9 @@ impl Control {
     }
 }
 
-/// The reference that nodes fetch for a container, if it has a digest.
-fn pinned_reference(container: &ContainerSpec) -> Option<Reference> {
+/// The reference that nodes fetch for a container, unless its image is built in.
+fn fetched_reference(container: &ContainerSpec) -> Option<Reference> {
     let reference: Reference = container.image.parse().ok().filter(|it| !is_builtin(it))?;
-    let digest = container.image_digest.as_ref().map_or(reference.digest().cloned(), |it| it.parse().ok())?;
-    Some(reference.pinned_to(digest))
+    let digest = container.image_digest.as_ref().map_or(reference.digest().cloned(), |it| it.parse().ok());
+    Some(digest.map_or_else(|| reference.clone(), |digest| reference.pinned_to(digest)))
 }

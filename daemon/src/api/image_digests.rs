@@ -191,8 +191,8 @@ impl Control {
         })
     }
 
-    /// Checks that a manager or the registry gives a namespace the image with this digest. The error is the registry's.
-    pub(super) async fn confirm_digest(&self, namespace: &str, reference: &Reference) -> Result<(), String> {
+    /// Checks that a manager or the registry gives a namespace this image. The error is the registry's.
+    pub(super) async fn confirm_image(&self, namespace: &str, reference: &Reference) -> Result<(), String> {
         let own_id = (self.local_node_id)();
         let lookup = Lookup { origin_node: &own_id, namespace: Some(namespace), includes_private: true };
         if self.is_on_a_manager(lookup, reference).await {
@@ -222,7 +222,7 @@ impl Control {
     async fn is_on_a_manager(&self, lookup: Lookup<'_>, reference: &Reference) -> bool {
         let managers = self.ready_managers();
         // Once its tag has moved, a built image is found only by its digest.
-        for name in [reference.to_string(), reference.digest().map(Digest::to_string).unwrap_or_default()] {
+        for name in [reference.to_string()].into_iter().chain(reference.digest().map(Digest::to_string)) {
             let found =
                 join_all(managers.iter().map(|manager| self.find_local_image(lookup, manager, &name))).await;
             if found.iter().any(Option::is_some) {

@@ -50,6 +50,11 @@ impl LocalCall {
         }
     }
 
+    /// This node's ID, if it is in a cluster.
+    pub fn node_id(&self) -> Option<rswarm_control::NodeId> {
+        Some(self.daemon.member().ok()?.node)
+    }
+
     fn needs_manager(&self, activity: &str) -> Status {
         Status::permission_denied(format!(
             "{} may not {activity} on a worker, which cannot check the namespace's rules\nhelp: connect to a manager",

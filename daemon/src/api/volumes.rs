@@ -134,6 +134,11 @@ pub(super) async fn remove(call: LocalCall, request: pb::RemoveVolumeRequest) ->
     let name = authorized_name(&call, request.name).await?;
     blocking(move || {
         match call.host().volumes.remove(&name, || tasks_using_volume(call.host(), &name)) {
+            Err(Error::NotFound(_)) if !call.caller.is_cluster_admin() && let Some(holder) = other_holder(&call, &name) => anyhow::bail!(
+                "volume {name} is on node {holder}\nhelp: `rswarm down --volumes` removes a stack's volumes on all nodes; \
+                 otherwise move it to this manager with `rswarm volume move`, and run `rswarm volume rm` first with \
+                 --stale-copies and then without"
+            ),
             Err(Error::NotFound(_)) if request.force => return Ok(()),
             removed => removed?,
         }
@@ -141,6 +146,14 @@ pub(super) async fn remove(call: LocalCall, request: pb::RemoveVolumeRequest) ->
         Ok(())
     })
     .await
+}
+
+/// The hostname of another node that has a copy of a volume. Users cannot connect to it if it is a worker.
+fn other_holder(call: &LocalCall, name: &str) -> Option<String> {
+    let (state, own_id) = (call.full_state()?, call.node_id()?);
+    let holder =
+        state.nodes().find(|node| node.id != own_id && state.copies_on(node.id).any(|it| it.name == name))?;
+    Some(holder.hostname.clone())
 }
 
 /// Creates a snapshot of a volume.

@@ -1,6 +1,7 @@
 //! Stacks, networks and volumes in namespaces, on real daemons.
 
 use crate::sandbox::{CommandOutput, Node, Sandbox, cluster};
+use crate::teams::{enable_api, rswarm_as, token};
 use std::fs;
 
 const STACK: &str = "
@@ -76,6 +77,12 @@ fn a_volume_of_a_namespace_is_backed_up_verified_moved_and_restored() {
     shop(&format!("volume backup set data --to node:{manager}"));
     shop("volume backup run data");
     shop("volume backup verify data -- /rswarm version");
+    run(node, "namespace update shop --quota volumes=1").success();
+    let copy = run(node, "--namespace shop volume restore data latest --as copy");
+    assert!(copy.code == 1 && copy.err.contains("volumes quota"), "{copy}");
+    enable_api(node);
+    rswarm_as(node, &token(node, "editor", "shop"), &["volume", "rm", "-f", "data"])
+        .rejected(1, &["is on node"]);
 
     fs::write(&rows, "later").expect("a volume");
     shop(&format!("volume move data --to {manager}"));

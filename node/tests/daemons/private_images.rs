@@ -95,6 +95,7 @@ fn an_editors_image_affects_no_other_namespace_and_no_privileged_service() {
             .rejected(1, &["no image"]);
     }
     blog.create("copy", &format!("{name}@{private}")).rejected(1, &["namespace blog has no image"]);
+    blog.create("unresolved", "127.0.0.1:1/app:1").rejected(1, &["namespace blog has no image"]);
     assert_ne!(blog.run(&format!("image pull {name}@{private}")).code, 0);
     admin.load("tool:1", "tool");
     blog.run("image rm -f tool:1").rejected(1, &["cluster admin"]);

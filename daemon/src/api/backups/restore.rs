@@ -12,6 +12,7 @@ use pb::restore_volume_event::{Done, What};
 use rswarm_control::admission::{self, BackupAction, Request};
 use rswarm_control::backups::restore::{self as plan, LATEST};
 use rswarm_control::model::{Node, Upload, VolumeOrigin};
+use rswarm_control::namespaces;
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
 use std::time::Duration;
@@ -185,6 +186,7 @@ impl RestoreJob {
         let (mut snapshot, mut fallbacks) =
             (to_message(volume, chosen), catalog.copies_elsewhere(chosen).into_iter());
         plan::check_target(state, target, request.replace).map_err(rejected)?;
+        namespaces::check_new_volume(state, target, &[]).map_err(rejected)?;
         if Upload::is_volume(target) {
             let warning = format!(
                 "project files that have changed since the backup are merged into {target}, except those that its \
