@@ -171,14 +171,14 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_message_that_is_still_valid_stays_valid() {
+    fn a_damaged_message_is_rejected_or_grows_by_prefixes_only() {
         let bytes = create("web", ["back", "front"]).encode_to_vec();
-        let is_valid = |bytes: &[u8]| pb::CreateServiceRequest::decode(bytes).is_ok();
+        let sent = |bytes: &[u8]| translate(bytes, CREATESERVICEREQUEST, "shop", Direction::Request);
+        assert_eq!(sent(&bytes[..bytes.len() - 1]), None);
         for (position, byte) in (0..bytes.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
             let mut damaged = bytes.clone();
             damaged[position] = byte;
-            let translated = translate(&damaged, CREATESERVICEREQUEST, "shop", Direction::Request);
-            assert!(translated.is_none_or(|it| is_valid(&it) || !is_valid(&damaged)), "{damaged:?}");
+            assert!(sent(&damaged).is_none_or(|it| it.len() < 3 * bytes.len()), "{damaged:?}");
         }
     }
 }

@@ -2,14 +2,16 @@
 //! rotated at any time. A cursor in the state directory lets a restarted daemon catch up.
 
 use super::RETRY_DELAY;
+use crate::background;
 use crate::member::Member;
 use rswarm_control::model::NodeCondition;
 use rswarm_control::problems::Kind;
 use rswarm_formats::docker::audit::json_line;
-use std::io;
+use std::fs::OpenOptions;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use tokio::fs;
-use tokio::io::AsyncWriteExt;
 
 /// Writes each record at least once, while this node is a manager.
 pub(super) async fn write(member: &Member) {
@@ -25,7 +27,9 @@ pub(super) async fn write(member: &Member) {
             let records = state.audit_records_after(written);
             if !records.is_empty() || !is_writable {
                 let lines: String = records.iter().map(|record| json_line(record)).collect();
-                let result = append(path, &lines).await;
+                let file = path.clone();
+                let result = background::spawn_blocking(move || append_lines(&file, &lines)).await;
+                let result = result.unwrap_or_else(|error| Err(io::Error::other(error)));
                 is_writable = result.is_ok();
                 member.set_conditions(
                     "audit-file",
@@ -42,20 +46,15 @@ pub(super) async fn write(member: &Member) {
     }
 }
 
-async fn append(path: &Path, lines: &str) -> io::Result<()> {
-    let mut file = tokio::fs::OpenOptions::new().append(true).create(true).mode(0o600).open(path).await?;
-    let before = file.metadata().await?;
-    let result = async {
-        file.write_all(lines.as_bytes()).await?;
-        file.flush().await?;
-        if before.is_file() { file.sync_data().await } else { Ok(()) }
-    }
-    .await;
-    if result.is_err() {
+fn append_lines(path: &Path, lines: &str) -> io::Result<()> {
+    let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+    let before = file.metadata()?;
+    if let Err(error) = file.write_all(lines.as_bytes()) {
         // A full disk must not leave half a line.
-        let _ = file.set_len(before.len()).await;
+        let _ = file.set_len(before.len());
+        return Err(error);
     }
-    result
+    if before.is_file() { file.sync_data() } else { Ok(()) }
 }
 
 fn condition(path: &Path, error: &io::Error) -> NodeCondition {
