@@ -330,7 +330,7 @@ fn an_invalid_service_is_rejected() {
         .rejected(2, &["10.0.0.0/99", "subnet"]);
 
     let long = "a".repeat(64);
-    for name in ["", "a b", "a.b", "x/y/z", "-x", "x-", "Ünï", &long] {
+    for name in ["", "a b", "a.b", "/y", "-x", "x-", "Ünï", &long] {
         create(&[&format!("--name={name}"), "rswarm/demo"]).rejected(1, &["service name", "1 to 63 letters"]);
     }
     for (args, expected) in [
