@@ -19,6 +19,10 @@ use tonic::Code;
 const TASK_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
+pub(crate) fn all_networks(view: &rswarm_control::state::State) -> BTreeMap<NetworkId, Network> {
+    view.networks().map(|network| (network.id, Network::clone(network))).collect()
+}
+
 /// Finds a network by ID, name or ID prefix.
 pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Network, Failure> {
     let found = client.networks(&[name.to_owned()]).await?.into_iter().next();

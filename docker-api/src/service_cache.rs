@@ -5,12 +5,12 @@
 //! views of a service get separate entries.
 
 use rswarm_control::NetworkId;
-use rswarm_control::model::Network;
+use rswarm_control::model::{Network, Service};
 use rswarm_proto::convert::service_bytes;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
 
 /// The maximum bytes of JSON cached in each of the two generations.
 const GENERATION_BYTES: usize = 1 << 20;
@@ -18,8 +18,19 @@ const GENERATION_BYTES: usize = 1 << 20;
 /// All sockets share one cache.
 static CACHE: LazyLock<Cache> = LazyLock::new(Cache::default);
 
-/// A service ID, and a hash of the inputs of the service's JSON.
-pub(crate) type Key = (String, u64);
+/// Identifies the inputs of a service's JSON.
+#[derive(Clone, Debug)]
+pub(crate) struct Key {
+    hash: u64,
+    /// Keeps an address that is part of the hash from being reused.
+    _service: Weak<Service>,
+}
+
+impl From<u64> for Key {
+    fn from(hash: u64) -> Self {
+        Self { hash, _service: Weak::new() }
+    }
+}
 
 #[derive(Default)]
 struct Cache {
@@ -31,9 +42,9 @@ struct Cache {
 /// A two-generation cache. When full, the young generation replaces the old. A hit makes an entry young again.
 #[derive(Default)]
 struct Generations {
-    young: BTreeMap<Key, Arc<str>>,
+    young: BTreeMap<u64, (Key, Arc<str>)>,
     young_bytes: usize,
-    old: BTreeMap<Key, Arc<str>>,
+    old: BTreeMap<u64, (Key, Arc<str>)>,
 }
 
 /// A view of the cache for one set of networks, because the JSON of virtual IPs depends on the networks.
@@ -53,18 +64,23 @@ impl ServiceCache {
 
     /// The cache key of a service in a response. Its JSON contains the status, if there is one.
     pub(crate) fn key(&self, service: &pb::Service, status: Option<&pb::ServiceStatus>) -> Key {
-        let status = status.map(|status| (status.running, status.desired, status.completed, status.total));
-        (service.id.clone(), self.cache.hasher.hash_one((self.networks, status, service_bytes(service))))
+        self.cache.hasher.hash_one((self.networks, status, service_bytes(service))).into()
+    }
+
+    /// The cache key of a service in a view. A changed or masked service is another allocation.
+    pub(crate) fn key_in_view(&self, service: &Arc<Service>, status: Option<&pb::ServiceStatus>) -> Key {
+        let hash = self.cache.hasher.hash_one((self.networks, status, Arc::as_ptr(service)));
+        Key { hash, _service: Arc::downgrade(service) }
     }
 
     /// The JSON of a service, if it is cached.
     pub(crate) fn get(&self, key: &Key) -> Option<Arc<str>> {
         let mut generations = self.cache.generations.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(json) = generations.young.get(key) {
+        if let Some((_, json)) = generations.young.get(&key.hash) {
             return Some(json.clone());
         }
-        let json = generations.old.remove(key)?;
-        generations.add(key.clone(), json.clone());
+        let (key, json) = generations.old.remove(&key.hash)?;
+        generations.add(key, json.clone());
         Some(json)
     }
 
@@ -85,7 +101,7 @@ impl Generations {
             self.young_bytes = 0;
         }
         self.young_bytes += json.len();
-        if let Some(before) = self.young.insert(key, json) {
+        if let Some((_, before)) = self.young.insert(key.hash, (key, json)) {
             self.young_bytes -= before.len();
         }
     }
@@ -99,15 +115,15 @@ mod tests {
     fn requested_services_stay_cached_and_others_are_evicted() {
         let mut cache = Generations::default();
         let text: Arc<str> = "x".repeat(GENERATION_BYTES / 4).into();
-        let key = |number: u64| ("web".to_owned(), number);
+        let key = <Key as From<u64>>::from;
         for number in 0..100 {
             cache.add(key(number), text.clone());
             cache.add(key(number), text.clone());
             assert!(cache.young_bytes <= GENERATION_BYTES && cache.young.len() + cache.old.len() <= 8);
         }
-        assert!(cache.young.contains_key(&key(99)) && !cache.old.contains_key(&key(9)));
+        assert!(cache.young.contains_key(&99) && !cache.old.contains_key(&9));
         cache.add(key(100), "x".repeat(GENERATION_BYTES + 1).into());
-        assert!(!cache.young.contains_key(&key(100)), "one service must not displace all others");
+        assert!(!cache.young.contains_key(&100), "one service must not displace all others");
     }
 
     #[test]
@@ -116,9 +132,9 @@ mod tests {
         let service = pb::Service { id: "one".into(), revision: 1, ..Default::default() };
         let status = pb::ServiceStatus { running: 1, ..Default::default() };
         let key = known.key(&service, None);
-        assert_eq!(known.key(&service, None), key);
-        assert_ne!(known.key(&service, Some(&status)), key);
-        assert_ne!(known.key(&pb::Service { revision: 2, ..service }, None), key);
+        assert_eq!(known.key(&service, None).hash, key.hash);
+        assert_ne!(known.key(&service, Some(&status)).hash, key.hash);
+        assert_ne!(known.key(&pb::Service { revision: 2, ..service }, None).hash, key.hash);
         assert_eq!(known.get(&key), None);
         assert_eq!(known.add(key.clone(), "{}".to_owned()), known.get(&key).expect("it is kept"));
     }

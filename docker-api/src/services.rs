@@ -5,13 +5,15 @@ use crate::{AUTHOR, Api, Call, Failure, Filters, Reply, pb, registry_auth, versi
 use http::StatusCode;
 use http::header::USER_AGENT;
 use rswarm_client::{Client, decode_one, lists};
-use rswarm_control::NetworkId;
 use rswarm_control::admission::{DEFAULT_NETWORK, NetworkRef, Rejection, apply_job_defaults, generate_name};
 use rswarm_control::model::{Network, Service, ServiceSpec, local_name, namespace_of, qualify};
+use rswarm_control::state::State;
+use rswarm_control::{NetworkId, convergence};
 use rswarm_formats::docker::network::address;
 use rswarm_formats::docker::read::{self, AbsentKeys};
 use rswarm_formats::docker::spelling::{self, ClientView};
 use rswarm_formats::docker::value::{Struct, Value};
+use rswarm_proto::shared_view::ViewSlot;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -23,12 +25,30 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let with_status = call.query_flag("status");
     let mut client = api.client();
     let request = pb::ListServicesRequest { previous_max: Some(1), ..Default::default() };
-    let mut control = client.control.clone();
-    let (response, networks) = tokio::join!(control.list_services(request), lists::networks(&mut client));
-    let (pb::ListServicesResponse { services, statuses }, networks) = (response?.into_inner(), networks?);
+    let (request, slot) = ViewSlot::request(request);
+    let pb::ListServicesResponse { services, statuses } =
+        client.control.list_services(request).await?.into_inner();
+    if let Some(view) = slot.take() {
+        return Ok(Reply::list(render_from_view(&view, &filters, with_status).into_iter()));
+    }
+    let networks = lists::networks(&mut client).await?;
     let all = services.into_iter().zip(statuses);
     let all = all.map(|(service, status)| (service, with_status.then_some(status)));
     Ok(Reply::list(render_from_response(all, &filters, &networks)?.into_iter()))
+}
+
+/// Renders the matching services from the caller's view, with their statuses if requested.
+fn render_from_view(view: &State, filters: &Filters, with_status: bool) -> Vec<Value> {
+    let networks = crate::networks::all_networks(view);
+    let cache = ServiceCache::for_networks(&networks);
+    let rendered = view.services().filter(|service| passes_filters(filters, service)).map(|service| {
+        let status = with_status.then(|| pb::ServiceStatus::from(convergence::task_counts(view, service)));
+        let key = cache.key_in_view(service, status.as_ref());
+        cache
+            .get(&key)
+            .unwrap_or_else(|| cache.add(key, serialize_service(service, status.as_ref(), &networks)))
+    });
+    rendered.map(|json| Struct::from_json("Service", json).into()).collect()
 }
 
 /// Renders the matching services from a daemon response, with their statuses if requested.

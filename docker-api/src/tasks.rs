@@ -3,11 +3,15 @@
 use crate::{Api, Call, Failure, Filters, Reply, pb};
 use http::StatusCode;
 use rswarm_client::{Client, decode_one, lists};
+use rswarm_control::admission::TaskSelection;
 use rswarm_control::model::{Desired, Network, Node, Observed, Service, Slot, Task};
+use rswarm_control::state::State;
 use rswarm_control::{NetworkId, NodeId, ServiceId, convergence};
 use rswarm_formats::docker::task::{desired_state, render_task};
 use rswarm_formats::docker::task_list::TaskList;
 use rswarm_formats::docker::value::Value;
+use rswarm_proto::convert::Tasks;
+use rswarm_proto::shared_view::ViewSlot;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tonic::Code;
@@ -53,17 +57,36 @@ struct TaskListing {
 }
 
 impl TaskListing {
+    fn from_view(view: &State, filters: &Filters) -> Result<Self, Failure> {
+        let requested = TaskSelection::find(view, filters.values("service"), filters.values("node"), &[])
+            .map_err(|rejection| Failure::invalid(rejection.to_string()))?;
+        Ok(Self {
+            tasks: requested.select_from(view).cloned().collect(),
+            services: view.services().map(|service| (service.id, service.clone())).collect(),
+            nodes: view.nodes().map(|node| (node.id, node.clone())).collect(),
+            networks: crate::networks::all_networks(view),
+        })
+    }
+
     async fn fetch(api: &Api, filters: &Filters) -> Result<Self, Failure> {
         let mut client = api.client();
         let (services, nodes) = (filters.values("service"), filters.values("node"));
         let is_progress = !filters.values(UP_TO_DATE).is_empty();
-        // Send the requests concurrently, so that the daemon writes one response while another is read.
-        let (owners, tasks, networks) = tokio::join!(
+        let (request, slot) = ViewSlot::request(pb::ListTasksRequest {
+            services: services.to_vec(),
+            nodes: nodes.to_vec(),
+            brief: true,
+            ..Default::default()
+        });
+        let response = client.control.list_tasks(request).await?.into_inner();
+        if let Some(view) = slot.take() {
+            return Self::from_view(&view, filters);
+        }
+        let Tasks(tasks) = decode_one(response.tasks)?;
+        let (owners, networks) = tokio::try_join!(
             lists::fetch_task_services(client.clone(), services, is_progress),
-            lists::tasks(client.clone(), services, nodes),
             lists::networks(&mut client),
-        );
-        let (owners, tasks, networks) = (owners?, tasks?, networks?);
+        )?;
         let needs_nodes = is_progress || tasks.iter().any(|task| task.slot.node().is_some());
         let task_nodes = if needs_nodes { lists::nodes(&mut client).await? } else { BTreeMap::new() };
         Ok(Self {

@@ -10,6 +10,7 @@ pub mod headers;
 pub mod names;
 pub mod request_level;
 pub mod secret;
+pub mod shared_view;
 pub mod store;
 pub mod upload;
 pub mod windows;

@@ -12,7 +12,7 @@ use rswarm_control::admission::{
 use rswarm_control::model::{Service, Task};
 use rswarm_control::{NodeId, ServiceId, convergence, service_warnings, volumes};
 use rswarm_proto::convert::{brief_service, brief_tasks};
-use rswarm_proto::v1 as pb;
+use rswarm_proto::{shared_view, v1 as pb};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -166,6 +166,9 @@ impl Control {
     ) -> Reply<pb::ListServicesResponse> {
         let view_state = self.read_state(&request).await?;
         let state = &view_state.state;
+        if shared_view::share(&request, self.caller(), state) {
+            return view_state.respond(pb::ListServicesResponse::default());
+        }
         let pb::ListServicesRequest { services: named, previous_max, without_tasks } = request.into_inner();
         let previous_max = previous_max.map_or(usize::MAX, |max| max as usize);
         let services: Vec<Arc<Service>> = if named.is_empty() {
@@ -192,8 +195,11 @@ impl Control {
     ) -> Reply<pb::ListTasksResponse> {
         let view_state = self.read_state(&request).await?;
         let state = &view_state.state;
-        let pb::ListTasksRequest { services, nodes, tasks, brief } = request.into_inner();
-        let requested = TaskSelection::find(state, &services, &nodes, &tasks).map_err(rejected)?;
+        let pb::ListTasksRequest { services, nodes, tasks, brief } = request.get_ref();
+        let requested = TaskSelection::find(state, services, nodes, tasks).map_err(rejected)?;
+        if shared_view::share(&request, self.caller(), state) {
+            return view_state.respond(pb::ListTasksResponse::default());
+        }
         let tasks: Vec<&Task> = requested.select_from(state).map(|task| &**task).collect();
         // Build lookup tables once: thousands of tasks share only a few services and nodes.
         let services_of: BTreeMap<ServiceId, &String> =
