@@ -16,7 +16,7 @@ pub struct Events {
     /// Show events until this time
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// Filter by type, event, service, node, network, secret, config, container, task, cron, backup or scope (repeatable)
+    /// Filter by type, event, service, node, network, secret, config, container, task, cron, backup, sync or scope (repeatable)
     #[arg(long = "filter", value_name = "KEY=VALUE")]
     filters: Vec<Filter>,
     /// `json`, or a template such as '{{json .}}'
@@ -30,7 +30,7 @@ pub struct Events {
     more: Vec<Filter>,
 }
 
-const FILTER_KEYS: [&str; 12] = [
+const FILTER_KEYS: [&str; 13] = [
     "type",
     "event",
     "service",
@@ -42,11 +42,12 @@ const FILTER_KEYS: [&str; 12] = [
     "task",
     "cron",
     "backup",
+    "sync",
     "scope",
 ];
 
 /// The accepted event types: those that rswarm emits (including `swarm`), plus Docker types that it never emits.
-const EVENT_TYPES: [&str; 15] = [
+const EVENT_TYPES: [&str; 16] = [
     "backup",
     "config",
     "container",
@@ -56,6 +57,7 @@ const EVENT_TYPES: [&str; 15] = [
     "secret",
     "service",
     "swarm",
+    "sync",
     "task",
     "builder",
     "daemon",
@@ -153,6 +155,7 @@ fn matches(event: &pb::Event, filters: &[Filter]) -> bool {
         && filter::matches_any(filters, "secret", |wanted| is(&["secret"], id, name, wanted))
         && filter::matches_any(filters, "config", |wanted| is(&["config"], id, name, wanted))
         && filter::matches_any(filters, "cron", |wanted| is(&["cron"], "", name, wanted))
+        && filter::matches_any(filters, "sync", |wanted| is(&["sync"], "", name, wanted))
         && filter::matches_any(filters, "backup", |wanted| is(&["backup"], "", name, wanted))
         && filter::matches_any(filters, "container", |wanted| is(&["container"], id, name, wanted))
         && filter::matches_any(filters, "task", |wanted| is(&tasks, id, name, wanted))

@@ -8,13 +8,13 @@ use rswarm_proto::v1::explanation::{Choice, Criterion, Past, Wait};
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// Explain the state of a task, service, node or cron job: what it is waiting for, its placement and its history
+/// Explain the state of a task, service, node, cron job or sync: what it is waiting for, its placement and its history
 #[derive(Debug, clap::Args)]
 pub struct Why {
-    /// Task, service, node or cron job: a name such as `web.1`, an ID or an ID prefix
+    /// Task, service, node, cron job or sync: a name such as `web.1`, an ID or an ID prefix
     #[arg(value_name = "TASK|SERVICE|NODE|CRON_JOB")]
     of: String,
-    /// Object type, if the name is ambiguous: `task`, `service`, `node` or `cron`
+    /// Object type, if the name is ambiguous: `task`, `service`, `node`, `cron` or `sync`
     #[arg(long = "type", value_name = "TYPE", default_value = "", hide_default_value = true)]
     kind: String,
     /// `json`, or a template such as '{{.Summary}}'
@@ -32,7 +32,7 @@ impl Why {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         let of = match self.kind.as_str() {
-            "node" | "cron" => self.of.clone(),
+            "node" | "cron" | "sync" => self.of.clone(),
             _ => crate::stack::short_names::expand_name(cx, &mut client, &self.of).await?,
         };
         let of = client.resolve_node_name(&of).await?;
@@ -63,8 +63,11 @@ pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool)
         explanation.name,
         explanation.summary
     );
-    let mut facts =
-        if explanation.r#type == "cron" { String::new() } else { format!("Id\t{}\n", explanation.id) };
+    let mut facts = if matches!(&*explanation.r#type, "cron" | "sync") {
+        String::new()
+    } else {
+        format!("Id\t{}\n", explanation.id)
+    };
     for fact in &explanation.facts {
         // The names are also JSON keys, which cannot change.
         let label = match fact.name.as_str() {
@@ -101,7 +104,7 @@ pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool)
             let index = if past.index == 0 { "-".to_owned() } else { past.index.to_string() };
             let why = if no_trunc { past.why.clone() } else { truncate_text(&past.why, MAX_REASON_CHARS) };
             // The names of runs differ only at their end.
-            let whom = if no_trunc || explanation.r#type == "cron" {
+            let whom = if no_trunc || matches!(&*explanation.r#type, "cron" | "sync") {
                 past.whom.clone()
             } else {
                 truncate_text(&past.whom, 12)

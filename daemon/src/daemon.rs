@@ -183,6 +183,7 @@ async fn run_parts(
     }
     stop.cancel();
     served.abort();
+    crate::sync::source::Sources::new(&config.cgroup_parent).stop().await;
     daemon.host_services.executor.remove_parent_cgroups().await;
     let group_socket = config.group_socket.as_ref().map(|socket| &socket.path);
     for file in group_socket.into_iter().chain([&config.socket, &config.run_dir.join(RUN_LOCK)]) {

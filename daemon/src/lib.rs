@@ -38,6 +38,7 @@ mod scoped_names;
 pub mod shutdown;
 mod sockets;
 mod supervisor;
+pub mod sync;
 pub mod systemd;
 pub mod task_sockets;
 pub mod telemetry;

@@ -183,6 +183,9 @@ async fn find(cx: &Context, kinds: &str, names: &mut BTreeSet<String>) -> Result
         let listed = client.accounts.list_tokens(pb::ListTokensRequest {}).await?.into_inner();
         names.extend(listed.tokens.into_iter().map(|token| token.name));
     }
+    if kinds.contains("SYNC") {
+        names.extend(client.git_syncs("").await?.into_iter().map(|sync| sync.name));
+    }
     if kinds.contains("CRON_JOB") {
         for job in client.cron_jobs().await? {
             let runs = job.history.into_iter().filter(|run| kinds.contains("RUN") && run.service.is_some());

@@ -46,17 +46,7 @@ impl DryRun {
     pub async fn print_plan(&self, cx: &mut Context, client: &mut Client, what: What) -> Result<()> {
         let request = pb::PlannedRequest { what: Some(what) };
         let plan = client.diagnostics.rehearse(request).await.into_message()?;
-        cx.print_warnings(&plan.warnings)?;
-        for (action, line) in diff(&plan) {
-            let color = match action {
-                Action::Add => Color::Green,
-                Action::Remove => Color::Red,
-                Action::Change | Action::Unspecified => Color::Yellow,
-            };
-            let line = cx.colorize(color, &line, &line);
-            writeln!(cx.out, "{line}")?;
-        }
-        write!(cx.out, "{}", render(&plan, &volume_move_lines(client, &plan).await)?)?;
+        print_dry_run(cx, &plan, &volume_move_lines(client, &plan).await)?;
         if let Some(path) = &self.plan_out {
             let text = serde_json::to_string_pretty(&file(&plan))? + "\n";
             std::fs::write(path, text)
@@ -69,6 +59,21 @@ impl DryRun {
         }
         Ok(())
     }
+}
+
+/// Prints the result of a dry run, with these lines about volumes.
+pub fn print_dry_run(cx: &mut Context, plan: &pb::Rehearsal, volumes: &[String]) -> Result<()> {
+    cx.print_warnings(&plan.warnings)?;
+    for (action, line) in diff(plan) {
+        let color = match action {
+            Action::Add => Color::Green,
+            Action::Remove => Color::Red,
+            Action::Change | Action::Unspecified => Color::Yellow,
+        };
+        let line = cx.colorize(color, &line, &line);
+        writeln!(cx.out, "{line}")?;
+    }
+    Ok(write!(cx.out, "{}", render(plan, volumes)?)?)
 }
 
 /// One line for each volume that would move to another node with its task. Empty if the cluster cannot list volumes.

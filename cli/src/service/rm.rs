@@ -45,6 +45,7 @@ impl Rm {
             match response {
                 Ok(service) => {
                     writeln!(cx.out, "{name}")?;
+                    cx.print_warnings(&service.warnings)?;
                     removed.push(service);
                 }
                 Err(error) => cx.record_error(&mut last_error, error)?,

@@ -161,6 +161,7 @@ pub(super) fn apply_set_response(
         .filter(|it| !matches!(it.kind, "service" | "cron job") || !is_unchanged(&it.name));
     let (owner, release) = (set.owner.clone(), release.map_or(0, |release| release.number));
     let mut response = pb::ApplySetResponse { owner, release, ..Default::default() };
+    response.warnings.extend(rswarm_control::sync::pause_notice(after, &set.owner));
     for outcome in outcomes {
         let mut object = pb::apply_set_response::Object::from(&outcome);
         if let Some(service) = after.service_by_name(&outcome.name).filter(|_| outcome.kind == "service") {

@@ -13,6 +13,7 @@ mod keep_alive;
 pub mod leader;
 mod leader_hint;
 pub mod leader_lease;
+pub mod load;
 pub mod log_identity;
 pub mod manager_list;
 mod payloads;
@@ -20,6 +21,7 @@ mod replication_lag;
 pub mod session_encoder;
 pub mod session_progress;
 pub mod session_state;
+pub mod sync_polls;
 pub mod threads;
 pub mod transport;
 mod volume_quotas;
@@ -97,6 +99,7 @@ pub struct Leadership {
     /// The nodes' reports that have yet to be proposed.
     pub reports: dispatcher::PendingReports,
     pub leader_lease: leader_lease::LeaderLease,
+    pub sync_polls: sync_polls::SyncPolls,
     /// The progress of the backups that are running, by volume.
     pub backup_progress: watch::Sender<BTreeMap<String, rswarm_proto::v1::BackupProgress>>,
 }
@@ -281,6 +284,10 @@ async fn begin_leadership(
     let measure = move || volume_quotas::run(of.clone(), nodes.clone());
     let measure = supervisor::supervise("volume quotas", stop.clone(), measure);
     tracker.spawn(stop.clone().run_until_cancelled_owned(measure));
+    let (of, monitor) = (cluster.clone(), heartbeats.clone());
+    let evaluate =
+        supervisor::supervise("load", stop.clone(), move || load::run(of.clone(), monitor.clone()));
+    tracker.spawn(stop.clone().run_until_cancelled_owned(evaluate));
     let (listed, manager_list) = watch::channel(Arc::new(manager_list::ManagerList::from_cluster(cluster)));
     let of = cluster.clone();
     let roster_reconciler = supervisor::supervise("roster", stop.clone(), move || {
@@ -300,6 +307,7 @@ async fn begin_leadership(
         manager_list,
         reports,
         leader_lease,
+        sync_polls: sync_polls::SyncPolls::default(),
         backup_progress: watch::Sender::default(),
     }))
 }

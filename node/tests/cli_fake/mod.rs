@@ -358,7 +358,11 @@ impl Control for FakeDaemon {
         &self,
         request: Request<pb::RemoveServiceRequest>,
     ) -> RpcResult<pb::RemoveServiceResponse> {
-        ok(pb::RemoveServiceResponse { id: SERVICE.into(), name: request.into_inner().service })
+        ok(pb::RemoveServiceResponse {
+            id: SERVICE.into(),
+            name: request.into_inner().service,
+            warnings: Vec::new(),
+        })
     }
 
     async fn list_services(

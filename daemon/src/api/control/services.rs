@@ -141,7 +141,11 @@ impl Control {
         let pb::RemoveServiceRequest { service, stop_grace_ns } = request.into_inner();
         let state = self.read_linearizable().await?;
         if is_repeated(&state, request_id) {
-            return Ok(Response::new(pb::RemoveServiceResponse { id: service.clone(), name: service }));
+            return Ok(Response::new(pb::RemoveServiceResponse {
+                id: service.clone(),
+                name: service,
+                warnings: Vec::new(),
+            }));
         }
         let (id, name) = match find_service(&state, &service) {
             Ok(found) => (found.id.to_string(), found.spec.name.clone()),
@@ -157,7 +161,10 @@ impl Control {
         let RequestResult::Service(id) = response else {
             return Err(Status::internal("no service was removed"));
         };
-        Ok(Response::new(pb::RemoveServiceResponse { id: id.to_string(), name }))
+        let declaration = state.service(id).and_then(|it| it.declaration.as_ref());
+        let warnings =
+            Vec::from_iter(rswarm_control::sync::drift_warning(&*self.unrestricted_state()?, declaration));
+        Ok(Response::new(pb::RemoveServiceResponse { id: id.to_string(), name, warnings }))
     }
 
     pub(super) async fn handle_list_services(

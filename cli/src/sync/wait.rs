@@ -1,0 +1,80 @@
+//! Requests a poll, and follows the deployment of the newest commit.
+
+use crate::waiting::{Retries, Waiting};
+use crate::{Client, Context, ExitStatus, Failure, IntoMessage, pb};
+use anyhow::Result;
+use rswarm_control::model::{GitSync, SyncState, SyncedStack, local_name, short_commit};
+use std::collections::BTreeSet;
+use std::io::Write as _;
+use std::time::Duration;
+
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(super) async fn poll(
+    cx: &mut Context,
+    client: &mut Client,
+    request: pb::PollSyncRequest,
+    waiting: &Waiting,
+) -> Result<()> {
+    let name = request.name.clone();
+    let work = async {
+        client.syncs.poll_sync(request).await.into_message()?;
+        if waiting.detach { Ok(()) } else { follow(cx, client, &name).await }
+    };
+    waiting.limit(work, "the sync continues; see `rswarm sync ls`").await
+}
+
+async fn follow(cx: &mut Context, client: &mut Client, name: &str) -> Result<()> {
+    let (mut printed, mut retries) = (BTreeSet::new(), Retries::default());
+    loop {
+        let sync = match client.git_sync(name).await {
+            Ok(sync) => sync,
+            Err(error) => {
+                retries.wait(error).await?;
+                continue;
+            }
+        };
+        retries = Retries::default();
+        for (name, stack) in &sync.stacks {
+            let has_canary = stack.deadline.is_some_and(|it| it.since.is_none());
+            let status =
+                if has_canary { "waiting for the promotion of a canary" } else { sync.status_of(stack) };
+            let line = format!("{}: {status} {}", local_name(name), short_commit(&stack.commit));
+            if printed.insert(line.clone()) {
+                writeln!(cx.out, "{}", line.trim_end())?;
+            }
+        }
+        cx.out.flush()?;
+        if sync.paused || sync.stacks.values().all(|it| it.paused || it.state != SyncState::Deploying) {
+            return failure(&sync).map_or(Ok(()), |failure| Err(failure.into()));
+        }
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+    }
+}
+
+/// Why the newest commit is not deployed, except where a user has held or paused a stack.
+fn failure(sync: &GitSync) -> Option<Failure> {
+    let name = &sync.name;
+    if sync.paused {
+        return Some(Failure::new(ExitStatus::Paused, format!("sync {name} was paused")));
+    }
+    if !sync.confirmation.is_empty() {
+        let help = format!(
+            "review it with `rswarm sync diff {name}`, and approve it with `rswarm sync now --confirm {name}`"
+        );
+        return Some(Failure::new(ExitStatus::NotConverged, &sync.confirmation).with_help(help));
+    }
+    let in_state = |state| sync.stacks.iter().filter(move |(_, it)| !it.paused && it.state == state);
+    let stacks = in_state(SyncState::Failed).chain(in_state(SyncState::Waiting));
+    let mut lines: Vec<_> =
+        stacks.map(|(name, it)| format!("stack {}: {}", local_name(name), it.message)).collect();
+    lines.extend(sync.rejected.iter().map(|(path, why)| format!("{path}: {why}")));
+    let is_rolled_back = |it: &SyncedStack| it.release != 0 && it.message == it.failure;
+    let retry = format!("push a fix, or run `rswarm sync now --retry {name}`");
+    let (status, help) = match in_state(SyncState::Failed).next() {
+        Some((_, stack)) if is_rolled_back(stack) => (ExitStatus::RolledBack, retry),
+        None if sync.rejected.is_empty() => (ExitStatus::NotConverged, "the sync keeps trying".into()),
+        _ => (ExitStatus::Failed, retry),
+    };
+    (!lines.is_empty()).then(|| Failure::new(status, lines.join("\n")).with_help(help))
+}

@@ -1,0 +1,88 @@
+//! Compares releases with new sets and with the running objects, for syncs.
+
+use super::super::{AdmissionResult, Rejection, references};
+use super::{DependencyGating, Done, OwnedObjects, object_outcomes, plan_changes, plan_release, release};
+use crate::model::{ContentSpec, DeclaredSet, Release, ServiceSpec};
+use crate::state::State;
+use crate::time::Timestamp;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// A set with the names under which its objects are stored.
+pub fn qualified_set(state: &State, set: &DeclaredSet) -> Result<DeclaredSet, Rejection> {
+    references::qualify_set(state, set)
+}
+
+/// Whether a qualified set declares the same as a release.
+pub(crate) fn matches_release(state: &State, set: &DeclaredSet, release: &Release) -> bool {
+    let [new, old] = [set, &release.set].map(|set| with_running_versions(state, set));
+    let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
+    let has_content = |new: &ContentSpec| {
+        let is_alike = |old: &&ContentSpec| **old == ContentSpec { payload: old.payload, ..new.clone() };
+        old.contents.iter().find(is_alike).is_some_and(|old| bytes(old.payload) == bytes(new.payload))
+    };
+    let counts = |set: &DeclaredSet| [set.services.len(), set.networks.len(), set.contents.len()];
+    (!new.prune || counts(&new) == counts(&old))
+        && new.services.iter().all(|it| old.services.contains(it))
+        && new.networks.iter().all(|it| old.networks.contains(it))
+        && new.contents.iter().all(has_content)
+        && (&new.cron_jobs, &new.backups, &new.autoscale) == (&old.cron_jobs, &old.backups, &old.autoscale)
+}
+
+/// The release of a set that the objects already match.
+pub(crate) fn record_unchanged(state: &State, set: &DeclaredSet, now: Timestamp) -> Release {
+    release::record(state, state, set, None, now)
+}
+
+/// The objects whose declared fields differ from a release, such as `service shop_web`.
+pub(crate) fn drifted_objects(state: &State, release: &Release, now: Timestamp) -> BTreeSet<String> {
+    let set = set_to_restore(state, release);
+    let Ok((_, restored)) = plan_changes(state, &set, &OwnedObjects::default(), now) else {
+        return BTreeSet::from([format!("stack {}", set.owner)]);
+    };
+    // Restarts, namespace defaults and updates that wait for their dependencies are not drift.
+    let comparable = |spec: &ServiceSpec| {
+        let mut spec = spec.as_submitted().into_owned();
+        Arc::make_mut(&mut spec.task).force = 0;
+        spec
+    };
+    let differs = |name: &str| {
+        let current = state.service_by_name(name).map(|it| comparable(it.desired_spec()));
+        current != restored.service_by_name(name).map(|it| comparable(&it.spec))
+    };
+    let outcomes = object_outcomes(state, &restored, &set).into_iter();
+    let drifted =
+        outcomes.filter(|it| it.change != Done::Unchanged && (it.kind != "service" || differs(&it.name)));
+    drifted.map(|it| format!("{} {}", it.kind, it.name)).collect()
+}
+
+/// Applies a release again. Unlike a rollback, this removes nothing and keeps rotated secrets.
+pub(in crate::admission) fn restore(state: &State, release: &Release, now: Timestamp) -> AdmissionResult {
+    let set = set_to_restore(state, release);
+    plan_release(state, &set, Some(release.number), DependencyGating::NewServices, now)
+}
+
+fn set_to_restore(state: &State, release: &Release) -> DeclaredSet {
+    let mut set = DeclaredSet { prune: false, ..with_running_versions(state, &release.set) };
+    set.services.retain(|service| !release.unnamed.contains(&service.spec.name));
+    set.autoscale.retain(|name, _| !release.unnamed.contains(name));
+    set.cron_jobs.retain(|name, _| !release.unnamed.contains(name));
+    set
+}
+
+/// The set with the versions of secrets and configs that its services use now, or else with the latest.
+fn with_running_versions(state: &State, set: &DeclaredSet) -> DeclaredSet {
+    let mut set = set.clone();
+    for service in &mut set.services {
+        let current = OwnedObjects::declared_spec(state, &service.spec.name);
+        let containers = &mut Arc::make_mut(&mut service.spec.task).containers;
+        for (kind, file) in containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {
+            let running = current.iter().flat_map(|spec| &spec.task.containers);
+            let mut running = running.flat_map(|it| it.options.content_files());
+            let same = running.find(|(its_kind, it)| *its_kind == kind && it.name == file.name);
+            (file.content, file.version, file.payload, file.template) =
+                same.map(|(_, it)| (it.content, it.version, it.payload, it.template)).unwrap_or_default();
+        }
+    }
+    set
+}

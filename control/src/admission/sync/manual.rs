@@ -1,0 +1,88 @@
+//! Records manual changes to synced stacks, in the proposal that makes them.
+
+use crate::admission::{Request, drifted_objects};
+use crate::model::{Declaration, GitSync, QualifiedName};
+use crate::state::{Change, State, Transaction};
+use crate::time::Timestamp;
+use std::collections::BTreeSet;
+
+/// A request for a whole stack pauses its syncing. Any other request may cause or end drift.
+pub(in crate::admission) fn record_manual_changes(
+    state: &State,
+    request: &Request,
+    changes: &[Change],
+    now: Timestamp,
+) -> Vec<Change> {
+    match request {
+        _ if state.sync_map().is_empty() => Vec::new(),
+        Request::By { request, .. } | Request::WithData { request, .. } => {
+            record_manual_changes(state, request, changes, now)
+        }
+        Request::ChangeSync { .. } => Vec::new(),
+        Request::ApplySet(set) => Vec::from_iter(pause(state, &set.owner, false)),
+        Request::RollbackSet { owner, .. } => Vec::from_iter(pause(state, owner, false)),
+        Request::RemoveSet { owner } => Vec::from_iter(pause(state, owner, true)),
+        _ => record_drift(state, changes, now),
+    }
+}
+
+fn pause(state: &State, owner: &str, is_removed: bool) -> Option<Change> {
+    let owner = QualifiedName::normalize(owner);
+    let mut sync = state.sync_of(owner)?.0.clone();
+    let stack = sync.stacks.get_mut(owner)?;
+    stack.paused = true;
+    stack.set_release(0);
+    if is_removed {
+        // Release numbers start again.
+        (stack.good_release, stack.failed_release, stack.good_commit, stack.applied_commit) =
+            Default::default();
+    }
+    sync.into_change(state)
+}
+
+fn record_drift(state: &State, changes: &[Change], now: Timestamp) -> Vec<Change> {
+    let owners = changes.iter().filter_map(|change| Some(&declaration(state, change)?.owner));
+    let owners: BTreeSet<&String> = owners.filter(|owner| state.sync_of(owner).is_some()).collect();
+    if owners.is_empty() {
+        return Vec::new();
+    }
+    let mut after = Transaction::new(state.clone(), state.applied_index() + 1, now);
+    if changes.iter().any(|change| after.apply(change).is_err()) {
+        return Vec::new();
+    }
+    let affected = state.syncs().filter(|sync| owners.iter().any(|owner| sync.stacks.contains_key(*owner)));
+    let recorded = affected.filter_map(|sync| {
+        let mut sync = GitSync::clone(sync);
+        for (name, stack) in sync.stacks.iter_mut().filter(|(name, _)| owners.contains(name)) {
+            let drift = state.release(name, stack.release).map(|it| drifted_objects(&after.state, it, now));
+            stack.clear_drift();
+            stack.drift = drift.unwrap_or_default();
+            // Each change gets the whole grace period.
+            stack.drift_since = (!stack.drift.is_empty()).then_some(now);
+        }
+        sync.into_change(state)
+    });
+    recorded.collect()
+}
+
+/// The declaration of the object whose settings a change affects.
+fn declaration<'a>(state: &'a State, change: &Change) -> Option<&'a Declaration> {
+    match change {
+        Change::UpdateService { service, .. }
+        | Change::SetPending { service, .. }
+        | Change::RemoveService { service, .. } => state.service(*service)?.declaration.as_ref(),
+        Change::PutCronJob { job, .. } => state.cron_job(&job.name)?.declaration.as_ref(),
+        Change::RemoveCronJob { name } => state.cron_job(name)?.declaration.as_ref(),
+        Change::UpdateNetwork { network, .. } | Change::RemoveNetwork { network } => {
+            state.network(*network)?.declaration.as_ref()
+        }
+        Change::UpdateContent { content, .. } | Change::RemoveContent { content, .. } => {
+            state.content(*content)?.declaration.as_ref()
+        }
+        Change::SetBackupPolicy { volume, policy, .. } => {
+            let old = state.backup_policy(volume)?;
+            old.declaration.as_ref().filter(|_| policy.as_ref().is_none_or(|new| new.spec != old.spec))
+        }
+        _ => None,
+    }
+}

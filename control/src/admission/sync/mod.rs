@@ -1,0 +1,181 @@
+//! Admits the commands that manage syncs. Commits are deployed by [`crate::sync`].
+
+mod manual;
+mod rollback;
+mod settings;
+
+pub(super) use manual::record_manual_changes;
+pub use rollback::sync_rollback_targets;
+
+use super::{AdmissionResult, Rejection, RequestResult, set};
+use crate::access::{Action, Caller};
+use crate::host_access::{HostAccess, check_kind};
+use crate::lookup::name_hint;
+use crate::model::{GitSync, QualifiedName, SyncSecrets, SyncSpec, SyncState, namespace_of};
+use crate::spelling::sanitize_for_display;
+use crate::state::{Change, State, Transaction};
+use crate::time::Timestamp;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A command for a sync.
+#[derive(Clone, Debug, PartialEq)]
+#[allow(missing_docs, reason = "the names and types are self-explanatory")]
+pub enum SyncAction {
+    /// Create the sync. The commit whose plan the user has seen needs no further confirmation.
+    Add { spec: Box<SyncSpec>, secrets: SyncSecrets, confirmed_commit: String },
+    /// Replace the settings, and the secrets that are given. An empty token removes the stored one.
+    Update { spec: Box<SyncSpec>, secrets: SyncSecrets },
+    /// Suspend the sync, for some time or until it is resumed.
+    Pause(Option<Duration>),
+    /// Resume the sync and all its stacks.
+    Resume,
+    /// Deploy the newest commit again where it has failed or was rolled back.
+    Retry,
+    /// Approve the commit that waits for confirmation.
+    Confirm,
+    /// Restore the releases of a commit; if it is empty, those before the last change.
+    Rollback { to: String },
+    /// Revert the manual changes to a stack.
+    RevertDrift { stack: String },
+    /// Remove the sync.
+    Remove { with_stacks: bool },
+}
+
+impl SyncAction {
+    /// The action and its details for the audit log.
+    pub(crate) fn describe(&self) -> (&'static str, String) {
+        match self {
+            Self::Add { spec, .. } => ("sync.add", format!("url={}", spec.url)),
+            Self::Update { spec, secrets } => {
+                ("sync.update", format!("url={} new-token={}", spec.url, secrets.token.is_some()))
+            }
+            Self::Pause(_) => ("sync.pause", String::new()),
+            Self::Resume => ("sync.resume", String::new()),
+            Self::Retry => ("sync.retry", String::new()),
+            Self::Confirm => ("sync.confirm", String::new()),
+            Self::Rollback { to } => ("sync.rollback", to.clone()),
+            Self::RevertDrift { stack } => ("sync.revert-drift", format!("stack={stack}")),
+            Self::Remove { with_stacks } => ("sync.remove", format!("with-stacks={with_stacks}")),
+        }
+    }
+
+    /// Checks the caller's role, and returns the action that the changes must be allowed as.
+    pub(super) fn authorize(&self, state: &State, caller: &Caller, name: &str) -> Result<Action, Rejection> {
+        let action = match self {
+            // Like an API token, a sync outlives the account of its creator.
+            Self::Add { .. } | Self::Update { .. } | Self::Remove { .. } => Action::ManageSyncs,
+            // Whoever can scale a service can keep the sync from reverting that.
+            Self::Pause(_) => Action::PauseUpdate,
+            Self::Resume | Self::Retry | Self::Confirm | Self::Rollback { .. } | Self::RevertDrift { .. } => {
+                Action::WriteStack
+            }
+        };
+        caller.require(action, namespace_of(name))?;
+        if let Self::Add { spec, .. } | Self::Update { spec, .. } = self
+            && spec.allows_host_addresses
+            && !spec.may_reach_host(state, caller, name)
+        {
+            return Err(Rejection::Denied(
+                "only a cluster admin can sync from a node's own addresses".into(),
+            ));
+        }
+        Ok(action)
+    }
+}
+
+impl SyncSpec {
+    /// Whether the caller may set `allows_host_addresses`, or the sync already has it for this URL.
+    pub fn may_reach_host(&self, state: &State, caller: &Caller, name: &str) -> bool {
+        state.sync(name).is_some_and(|it| it.spec.allows_host_addresses && it.spec.url == self.url)
+            || caller.is_cluster_admin()
+            || check_kind(state, caller, namespace_of(name), HostAccess::HostAddress).is_ok()
+    }
+}
+
+/// The sync with this name.
+pub fn find_sync(state: &State, name: &str) -> Result<Arc<GitSync>, Rejection> {
+    let name = QualifiedName::normalize(name);
+    state.sync(name).cloned().ok_or_else(|| {
+        let hint = name_hint(name, state.syncs().map(|sync| sync.name.as_str()));
+        Rejection::NotFound(format!("no such sync: {}{hint}", sanitize_for_display(name)))
+    })
+}
+
+pub(super) fn change(state: &State, name: &str, action: &SyncAction, now: Timestamp) -> AdmissionResult {
+    let mut sync = match action {
+        SyncAction::Add { .. } => settings::new_sync(state, name)?,
+        _ => Arc::unwrap_or_clone(find_sync(state, name)?),
+    };
+    let mut changes = Vec::new();
+    match action {
+        SyncAction::Add { spec, secrets, confirmed_commit } => {
+            settings::configure(state, &mut sync, spec, secrets)?;
+            sync.confirmed_commit = confirmed_commit.chars().take(64).collect();
+        }
+        SyncAction::Update { spec, secrets } => settings::configure(state, &mut sync, spec, secrets)?,
+        SyncAction::Pause(duration) => {
+            (sync.paused, sync.resume_at) = (true, duration.map(|it| now.after(it)))
+        }
+        SyncAction::Resume => {
+            (sync.paused, sync.resume_at) = (false, None);
+            for stack in sync.stacks.values_mut().filter(|stack| stack.paused) {
+                stack.paused = false;
+                stack.set_state("", SyncState::Waiting, "syncing was resumed".into(), now);
+            }
+        }
+        SyncAction::Retry => {
+            for stack in
+                sync.stacks.values_mut().filter(|it| matches!(it.state, SyncState::Failed | SyncState::Held))
+            {
+                stack.failed_commits.retain(|commit| *commit != stack.commit);
+                stack.failed_release = 0;
+                stack.set_state("", SyncState::Waiting, "a retry was requested".into(), now);
+            }
+        }
+        SyncAction::Confirm if sync.confirmation.is_empty() => {
+            return Err(Rejection::FailedPrecondition(format!("sync {} has nothing to confirm", sync.name)));
+        }
+        SyncAction::Confirm => {
+            sync.confirmation.clear();
+            sync.confirmed_commit = std::mem::take(&mut sync.commit);
+        }
+        SyncAction::Rollback { to } => changes = rollback::roll_back(state, &mut sync, to, now)?,
+        SyncAction::RevertDrift { stack } => {
+            if let Some(record) = sync.stacks.get_mut(stack)
+                && let Some(release) = state.release(stack, record.release)
+            {
+                changes = set::synced::restore(state, release, now)?.0;
+                record.clear_drift();
+            }
+        }
+        SyncAction::Remove { with_stacks } => {
+            let deployed = sync.stacks.iter().filter(|(name, stack)| {
+                *with_stacks && !stack.applied_commit.is_empty() && !state.releases_of(name).is_empty()
+            });
+            changes = admit_each(state, deployed, now, |state, (name, _)| set::remove(state, name, now))?;
+            changes.push(Change::SetSync { name: sync.name, version: sync.version, sync: None });
+            return Ok((changes, RequestResult::Done));
+        }
+    }
+    // The record comes first, so that a new release cannot displace the one that it retains.
+    Ok((sync.into_change(state).into_iter().chain(changes).collect(), RequestResult::Done))
+}
+
+/// Combines requests for several stacks into one proposal.
+fn admit_each<T>(
+    state: &State,
+    items: impl IntoIterator<Item = T>,
+    now: Timestamp,
+    admit: impl Fn(&State, T) -> AdmissionResult,
+) -> Result<Vec<Change>, Rejection> {
+    let (mut transaction, mut all) =
+        (Transaction::new(state.clone(), state.applied_index() + 1, now), Vec::new());
+    for item in items {
+        for change in admit(&transaction.state, item)?.0 {
+            transaction.apply(&change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
+            all.push(change);
+        }
+    }
+    Ok(all)
+}

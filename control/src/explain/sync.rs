@@ -1,0 +1,84 @@
+//! Explains a sync: what each stack runs, and why it does not run the newest commit.
+
+use super::{Explanation, HistoryEntry, Wait};
+use crate::model::{GitSync, Service, SyncState, short_commit};
+use crate::problems::sync_problems;
+use crate::state::State;
+use crate::state::events::Subject;
+use crate::sync::describe_drift;
+use crate::time::Timestamp;
+
+const HISTORY_MAX: usize = 20;
+
+/// Like [`explain`](super::explain), for a sync.
+pub fn explain_sync(state: &State, sync: &GitSync, now: Timestamp) -> Explanation {
+    let (name, stacks) = (&sync.name, || sync.stacks.values());
+    let mut facts: Vec<_> =
+        sync_problems(state, sync, now).into_iter().map(|it| ("Problem", it.message)).collect();
+    facts.push(("Repository", sync.spec.url.clone()));
+    facts.extend(sync.stacks.iter().map(|(name, stack)| {
+        let commit =
+            if stack.applied_commit.is_empty() { "none" } else { short_commit(&stack.applied_commit) };
+        ("Stack", format!("{name}: {}, last applied commit: {commit}", sync.status_of(stack)))
+    }));
+    let advice = [
+        (sync.paused, "resume", "resumes it"),
+        (!sync.error.is_empty(), "update", "changes the token or the branch"),
+        (!sync.confirmation.is_empty(), "now --confirm", "approves the commit"),
+        (stacks().any(|it| it.state == SyncState::Failed), "now --retry", "deploys the failed commit again"),
+        (stacks().any(|it| !it.drift.is_empty()), "diff", "shows the manual changes"),
+    ];
+    let advice = advice.into_iter().filter(|(applies, ..)| *applies);
+    facts.extend(
+        advice.map(|(_, command, effect)| ("What to do", format!("`rswarm sync {command} {name}` {effect}"))),
+    );
+    let waits = sync.stacks.iter().filter_map(|(name, stack)| {
+        let deadline = stack.deadline?;
+        let next = deadline.since.map(|since| since.after(deadline.remaining));
+        let condition = if next.is_some() { "its services to converge" } else { "the promotion of a canary" };
+        Some(Wait { subject: name.clone(), condition: condition.into(), since: Some(stack.since), next })
+    });
+    let synced = stacks().filter(|it| sync.status_of(it) == SyncState::Synced.word()).count();
+    Explanation {
+        id: name.clone(),
+        name: name.clone(),
+        summary: format!("has {synced} of {} stacks synced", sync.stacks.len()),
+        facts,
+        waits: waits.collect(),
+        history: history(state, name),
+        ..Explanation::default()
+    }
+}
+
+fn history(state: &State, name: &str) -> Vec<HistoryEntry> {
+    let events: Vec<_> =
+        state.events().filter(|it| it.subject == Subject::Sync && &*it.name == name).collect();
+    let entries = events[events.len().saturating_sub(HISTORY_MAX)..].iter().map(|event| {
+        let get = |key: &str| event.attributes.iter().find(|it| it.0 == key).map(|it| it.1.as_str());
+        HistoryEntry {
+            at: event.at,
+            index: event.index,
+            subject: get("stack").unwrap_or(name).into(),
+            event: get("state").unwrap_or(event.action.word()).into(),
+            author: "managers".into(),
+            reason: Vec::from_iter(get("commit").into_iter().chain(get("message"))).join(": "),
+        }
+    });
+    entries.collect()
+}
+
+/// Adds a service's sync to its explanation.
+pub(super) fn with_sync(
+    state: &State,
+    service: &Service,
+    now: Timestamp,
+    mut explanation: Explanation,
+) -> Explanation {
+    if let Some((sync, stack)) = service.declaration.as_ref().and_then(|it| state.sync_of(&it.owner)) {
+        let message = stack.message.lines().next().map_or(String::new(), |line| format!(": {line}"));
+        let (commit, status) = (short_commit(&stack.commit), sync.status_of(stack));
+        explanation.facts.push(("Sync", format!("{}, commit {commit}, {status}{message}", sync.name)));
+        explanation.facts.extend(describe_drift(sync, stack, now).map(|drift| ("Drift", drift)));
+    }
+    explanation
+}

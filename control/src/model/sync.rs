@@ -1,0 +1,256 @@
+//! Syncs, which keep the stacks of a git repository deployed.
+
+use super::{AccessRole, Grant, Identity, IdentityKind, SecretString, namespace_of};
+use crate::time::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+declare! {
+    /// A repository and the stacks that are deployed from it. Poll times are not stored.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct GitSync [level 7] [wire GitSync] {
+        /// The qualified name. The stacks are in the same namespace.
+        pub name: String,
+        /// Index of the log entry that last changed the sync.
+        pub version: u64,
+        /// The settings.
+        pub spec: SyncSpec,
+        /// The credentials, which no client can read.
+        pub secrets: SyncSecrets,
+        /// Whether deployments, rollbacks and drift correction are suspended.
+        pub paused: bool,
+        /// When the pause ends by itself.
+        pub resume_at: Option<Timestamp> [wire resume_at_ms],
+        /// The commit that was read last; empty if the repository must be read again.
+        pub commit: String,
+        /// The latest commits that were read, oldest first.
+        pub history: Vec<SyncCommit>,
+        /// Why the repository or its newest commit cannot be read.
+        pub error: String,
+        /// Why the commit waits for confirmation.
+        pub confirmation: String,
+        /// The commit that a user has confirmed.
+        pub confirmed_commit: String,
+        /// The stacks, by qualified name.
+        pub stacks: BTreeMap<String, SyncedStack>,
+        /// Why directories cannot become stacks of this sync, by path.
+        pub rejected: BTreeMap<String, String>,
+    }
+}
+
+declare! {
+    /// The settings of a sync.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct SyncSpec [level 7] [wire SyncSpec] {
+        /// The repository's URL, without credentials.
+        pub url: String,
+        /// The branch. Without a branch or tag, the sync follows the default branch.
+        pub branch: String,
+        /// A pattern such as `v*`. The sync follows the highest matching tag.
+        pub tag: String,
+        /// The directory to search for stacks; empty for the whole repository.
+        pub path: String,
+        /// The Compose files in each stack's directory; empty for the default names.
+        pub files: Vec<String>,
+        /// The environment files in each stack's directory; empty for `.env`.
+        pub env_files: Vec<String>,
+        /// The enabled Compose profiles.
+        pub profiles: Vec<String>,
+        /// Whether images with `build:` are built.
+        pub build: bool,
+        /// The contents of an SSH `allowed_signers` file; empty accepts unsigned commits.
+        pub allowed_signers: String,
+        /// Additional root certificates for the server, as PEM.
+        pub ca_pem: String,
+        /// Whether objects are removed when their declarations are.
+        pub prune: bool,
+        /// The time between polls.
+        pub interval: Duration [wire interval_ns],
+        /// How long a deployment may take, excluding canaries.
+        pub deadline: Duration [wire deadline_ns],
+        /// How long a manual change is kept.
+        pub drift_grace: Duration [wire drift_grace_ns],
+        /// The hostname of the webhook; empty for none.
+        pub webhook_host: String,
+        /// The user that the token belongs to; empty for a default that most servers accept.
+        pub username: String,
+        /// Whether the URL may start with `http://`.
+        pub insecure: bool,
+        /// Whether the server may be at a loopback or link-local address, or at one of the leader's.
+        pub allows_host_addresses: bool,
+    }
+}
+
+declare! {
+    /// The credentials of a sync. They are not secret objects, because any editor can mount those.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct SyncSecrets [level 7] [wire SyncSecrets, or default] {
+        /// The token for the git server.
+        pub token: Option<SecretString>,
+        /// The secret that authenticates webhook requests.
+        pub webhook: Option<SecretString>,
+    }
+}
+
+declare! {
+    /// A commit that a sync has read.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct SyncCommit [level 7] [wire SyncCommit] {
+        /// The commit ID.
+        pub id: String,
+        /// The last log index before the commit was read. Its releases have higher ones.
+        pub index: u64,
+    }
+}
+
+declare! {
+    /// A stack of a sync.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct SyncedStack [level 7] [wire SyncedStack] {
+        /// Its directory in the repository.
+        pub path: String,
+        /// The commit that `state` refers to; empty if the newest must be deployed again.
+        pub commit: String,
+        /// How far that commit has come.
+        pub state: SyncState,
+        /// The reason for the state.
+        pub message: String,
+        /// When the state began.
+        pub since: Timestamp [wire since_ms],
+        /// Whether a manual deployment, rollback or removal has suspended syncing.
+        pub paused: bool,
+        /// The commit that runs, or `manual` for a user's release; empty if the sync has never deployed the stack.
+        pub applied_commit: String,
+        /// The release that drift is measured against; 0 for none.
+        pub release: u64,
+        /// Set while that release rolls out, even if a newer commit is waiting.
+        pub deadline: Option<SyncDeadline>,
+        /// The last release that succeeded; 0 for none. It is retained regardless of its age.
+        pub good_release: u64,
+        /// The newest commit that is equivalent to that release.
+        pub good_commit: String,
+        /// The release that has failed since then; 0 for none.
+        pub failed_release: u64,
+        /// Why that release failed.
+        pub failure: String,
+        /// The latest commits whose deployment failed. They are not retried.
+        pub failed_commits: Vec<String>,
+        /// The objects that were changed manually, such as `service shop_web`.
+        pub drift: BTreeSet<String>,
+        /// When the grace period of those changes began.
+        pub drift_since: Option<Timestamp> [wire drift_since_ms],
+        /// Why they could not be reverted.
+        pub drift_error: String,
+    }
+}
+
+declare! {
+    /// The time that a deployment has left.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct SyncDeadline [level 7] [wire SyncDeadline] {
+        /// Since when the time runs; `None` during a canary.
+        pub since: Option<Timestamp> [wire since_ms],
+        /// The time that was left then.
+        pub remaining: Duration [wire remaining_ns],
+    }
+}
+
+declare! {
+    /// The state of a stack's newest commit.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub enum SyncState [level 7] [wire SyncState] {
+        /// An image, an external object or a confirmation is missing.
+        #[default]
+        Waiting = "waiting",
+        /// The release is rolling out.
+        Deploying = "deploying",
+        /// All services have converged.
+        Synced = "synced",
+        /// The files are invalid, or the release has failed.
+        Failed = "failed",
+        /// A user has restored an earlier release, which stays until the next commit.
+        Held = "held",
+    }
+}
+
+impl GitSync {
+    /// The identity that deploys: an editor of the sync's namespace.
+    pub fn identity(&self) -> Identity {
+        let namespace = namespace_of(&self.name);
+        Identity {
+            grants: vec![Grant::new(AccessRole::Editor, namespace)],
+            home_namespace: namespace.to_owned(),
+            ..Identity::new(IdentityKind::Sync, &self.name)
+        }
+    }
+
+    /// The hostname of the webhook, if there is one.
+    pub fn webhook_host(&self) -> Option<&str> {
+        Some(self.spec.webhook_host.as_str()).filter(|host| !host.is_empty())
+    }
+
+    /// The sync with empty strings in place of its secrets.
+    #[must_use]
+    pub fn without_secrets(&self) -> Self {
+        let mut sync = self.clone();
+        sync.secrets.token.iter_mut().chain(&mut sync.secrets.webhook).for_each(|secret| secret.0.clear());
+        sync
+    }
+
+    /// When a stack's manual changes are reverted, unless the sync is paused.
+    pub fn revert_at(&self, stack: &SyncedStack) -> Option<Timestamp> {
+        stack.drift_since.map(|since| since.after(self.spec.drift_grace))
+    }
+
+    /// A stack's state for listings, which is also `paused` or `drifted`.
+    pub fn status_of(&self, stack: &SyncedStack) -> &'static str {
+        match stack.state {
+            _ if self.paused || stack.paused => "paused",
+            SyncState::Synced if !stack.drift.is_empty() => "drifted",
+            state => state.word(),
+        }
+    }
+}
+
+impl SyncSpec {
+    /// The default settings for a repository.
+    pub fn new(url: impl Into<String>) -> Self {
+        let [interval, deadline, drift_grace] = [60, 600, 3600].map(Duration::from_secs);
+        Self { url: url.into(), prune: true, interval, deadline, drift_grace, ..Self::default() }
+    }
+
+    /// The origin of a commit's releases.
+    pub fn origin(&self, commit: &str) -> String {
+        format!("{}#{commit}", self.url)
+    }
+
+    /// The last part of the URL, without `.git`.
+    pub fn repository_name(&self) -> &str {
+        self.url.trim_end_matches('/').rsplit('/').next().unwrap_or_default().trim_end_matches(".git")
+    }
+}
+
+impl SyncedStack {
+    /// Records the state of a commit. Repeating this changes nothing.
+    pub(crate) fn set_state(&mut self, commit: &str, state: SyncState, message: String, now: Timestamp) {
+        if (self.commit.as_str(), self.state) != (commit, state) {
+            (self.commit, self.state, self.since) = (commit.to_owned(), state, now);
+        }
+        self.message = message;
+    }
+
+    /// Makes a release the current one, without drift or a deadline.
+    pub(crate) fn set_release(&mut self, release: u64) {
+        (self.release, self.deadline) = (release, None);
+        self.clear_drift();
+    }
+
+    pub(crate) fn clear_drift(&mut self) {
+        (self.drift, self.drift_since, self.drift_error) = Default::default();
+    }
+}
+
+/// A commit ID as git abbreviates it.
+pub fn short_commit(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
+}

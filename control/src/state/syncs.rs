@@ -1,0 +1,37 @@
+//! Queries about syncs.
+
+use super::{Change, State};
+use crate::model::{GitSync, Release, SyncedStack};
+use imbl::OrdMap;
+use std::sync::Arc;
+
+impl State {
+    /// The sync with this name.
+    pub fn sync(&self, name: &str) -> Option<&Arc<GitSync>> {
+        self.syncs.get(name)
+    }
+
+    /// All syncs, by name.
+    pub fn sync_map(&self) -> &OrdMap<String, Arc<GitSync>> {
+        &self.syncs
+    }
+
+    /// The sync that a stack belongs to, with its record of the stack.
+    pub fn sync_of(&self, stack: &str) -> Option<(&GitSync, &SyncedStack)> {
+        self.syncs.values().find_map(|sync| Some((&**sync, sync.stacks.get(stack)?)))
+    }
+
+    /// A retained release of a stack.
+    pub fn release(&self, stack: &str, number: u64) -> Option<&Arc<Release>> {
+        self.releases.get(&(stack.to_owned(), number))
+    }
+}
+
+impl GitSync {
+    /// The change that stores this record, unless the state already has it.
+    pub(crate) fn into_change(self, state: &State) -> Option<Change> {
+        let (name, version) = (self.name.clone(), self.version);
+        let differs = state.sync(&name).is_none_or(|stored| **stored != self);
+        differs.then(|| Change::SetSync { name, version, sync: Some(Box::new(self)) })
+    }
+}

@@ -1,0 +1,161 @@
+//! Deploys the stacks of a commit, each independently of the others.
+
+use super::{
+    Blocker, Commit, STACKS_MAX, admit, conflicting_claim, needs_stack, proposal, pruning, sanitize,
+};
+use crate::admission::{Rejection, Request, matches_release, record_unchanged};
+use crate::model::{
+    DeclaredSet, GitSync, Release, ReleaseOutcome, SyncCommit, SyncDeadline, SyncState, SyncedStack,
+    same_namespace,
+};
+use crate::state::{Change, State};
+use crate::time::Timestamp;
+use std::time::Duration;
+
+/// How long a commit waits for its images.
+const IMAGE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const HISTORY_MAX: usize = 50;
+
+/// The next proposal that brings a sync to a commit.
+pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec<Change> {
+    let Some(stored) = state.sync(name).filter(|sync| !sync.paused) else { return Vec::new() };
+    if commit.stacks.is_empty() || commit.stacks.len() > STACKS_MAX {
+        let error =
+            format!("the repository has {} stacks, but a sync needs 1 to {STACKS_MAX}", commit.stacks.len());
+        return super::record_error(state, name, &error);
+    }
+    let mut sync = GitSync { commit: commit.id.clone(), error: String::new(), ..GitSync::clone(stored) };
+    if sync.history.last().is_none_or(|last| last.id != commit.id) {
+        sync.history.push(SyncCommit { id: commit.id.clone(), index: state.applied_index() });
+        sync.history.drain(..sync.history.len().saturating_sub(HISTORY_MAX));
+    }
+    sync.confirmation = pruning::confirmation(state, stored, commit).unwrap_or_default();
+    if !sync.confirmation.is_empty() {
+        for (_, stack) in sync.stacks.iter_mut().filter(|(name, _)| needs_stack(stored, name, &commit.id)) {
+            stack.set_state("", SyncState::Waiting, "the commit needs confirmation".into(), now);
+        }
+        return proposal(state, sync, Vec::new());
+    }
+    claim_stacks(state, &mut sync, commit);
+    // Rejections are recorded last, because another stack may yet free a port or create a network.
+    let mut blocked = Vec::new();
+    for name in pruning::missing_stacks(stored, commit) {
+        let removal = match pruning::is_removable(state, stored, name) {
+            true => admit(state, stored, &Request::RemoveSet { owner: name.to_owned() }, now),
+            false => Ok(Vec::new()),
+        };
+        match removal {
+            Ok(changes) => {
+                sync.stacks.remove(name);
+                return proposal(state, sync, changes);
+            }
+            Err(error) => {
+                blocked.push((name, Blocker::Unavailable(format!("cannot remove the stack: {error}"))))
+            }
+        }
+    }
+    for source in commit.stacks.iter().filter(|source| !sync.rejected.contains_key(&source.path)) {
+        let name = source.name_in(stored);
+        let Some(stack) = sync.stacks.get_mut(name).filter(|_| needs_stack(stored, name, &commit.id)) else {
+            continue;
+        };
+        match (&source.blocker, &source.set) {
+            (Some(blocker), _) => blocked.push((name, blocker.clone())),
+            (None, Some(set)) => match deploy_stack(state, stored, stack, &commit.id, set, now) {
+                Ok(changes) if changes.is_empty() => {}
+                Ok(changes) => return proposal(state, sync, changes),
+                Err(Rejection::NotFound(why) | Rejection::Conflict(why)) => {
+                    blocked.push((name, Blocker::Unavailable(why)))
+                }
+                Err(error) => blocked.push((name, Blocker::Invalid(error.to_string()))),
+            },
+            (None, None) => {}
+        }
+    }
+    for (name, blocker) in blocked {
+        if let Some(stack) = sync.stacks.get_mut(name) {
+            record_blocker(stack, &commit.id, blocker, now);
+        }
+    }
+    proposal(state, sync, Vec::new())
+}
+
+/// Adds the commit's new stacks to the record, and notes the directories that cannot be added.
+fn claim_stacks(state: &State, sync: &mut GitSync, commit: &Commit) {
+    sync.rejected.clear();
+    for source in &commit.stacks {
+        let (name, path) = (source.name_in(sync).to_owned(), &source.path);
+        let is_duplicate = source.name.is_empty() && commit.stacks.iter().any(|it| it.name == name);
+        let rejection = match &source.blocker {
+            Some(Blocker::Invalid(why)) if is_duplicate => Some(why.clone()),
+            _ if name.is_empty() || !same_namespace(&name, &sync.name) => {
+                Some("the stack has no valid name".into())
+            }
+            _ => conflicting_claim(state, sync, &name, path),
+        };
+        match rejection {
+            Some(why) => drop(sync.rejected.insert(path.clone(), sanitize(&why))),
+            None => sync.stacks.entry(name).or_default().path.clone_from(path),
+        }
+    }
+}
+
+fn record_blocker(stack: &mut SyncedStack, commit: &str, blocker: Blocker, now: Timestamp) {
+    let (state, message) = match blocker {
+        Blocker::MissingImage(why) if stack.commit == commit && now.since(stack.since) >= IMAGE_TIMEOUT => (
+            SyncState::Failed,
+            format!("an image is still missing after {} minutes: {why}", IMAGE_TIMEOUT.as_secs() / 60),
+        ),
+        Blocker::MissingImage(why) | Blocker::Unavailable(why) => (SyncState::Waiting, why),
+        Blocker::Invalid(why) => (SyncState::Failed, why),
+    };
+    stack.set_state(commit, state, sanitize(&message), now);
+}
+
+fn deploy_stack(
+    state: &State,
+    sync: &GitSync,
+    stack: &mut SyncedStack,
+    commit: &str,
+    set: &DeclaredSet,
+    now: Timestamp,
+) -> Result<Vec<Change>, Rejection> {
+    let set = DeclaredSet { origin: sync.spec.origin(commit), prune: sync.spec.prune, ..set.clone() };
+    let matches =
+        |number| state.release(&set.owner, number).is_some_and(|it| matches_release(state, &set, it));
+    // A commit to other files neither overwrites a manual fix nor repeats a failed deployment.
+    if matches(stack.release) {
+        let progress = if stack.deadline.is_some() { SyncState::Deploying } else { SyncState::Synced };
+        stack.set_state(commit, progress, String::new(), now);
+        stack.applied_commit = commit.into();
+        if progress == SyncState::Synced {
+            stack.good_commit = commit.into();
+        }
+        return Ok(Vec::new());
+    }
+    if matches(stack.failed_release) {
+        stack.set_state(commit, SyncState::Failed, stack.failure.clone(), now);
+        return Ok(Vec::new());
+    }
+    if stack.failed_commits.iter().any(|failed| failed == commit) {
+        return Err(Rejection::FailedPrecondition("this commit has failed before".into()));
+    }
+    let mut changes = admit(state, sync, &Request::ApplySet(set.clone()), now)?;
+    if !changes.iter().any(|change| matches!(change, Change::AddRelease(_))) {
+        // The commit repeats a manual change. Drift correction and rollbacks need a release that includes it.
+        let release = Release { author: sync.identity().to_string(), ..record_unchanged(state, &set, now) };
+        changes.push(Change::AddRelease(Box::new(release)));
+    }
+    let releases = state.releases_of(&set.owner);
+    // An adopted or resumed stack returns to what a user deployed.
+    if let Some(manual) = releases.last().filter(|it| stack.release == 0 && it.number != stack.failed_release)
+        && manual.outcome.is_none_or(|it| it == ReleaseOutcome::Succeeded)
+    {
+        (stack.good_release, stack.good_commit) = (manual.number, "manual".into());
+    }
+    stack.set_release(releases.last().map_or(0, |last| last.number) + 1);
+    stack.deadline = Some(SyncDeadline { since: Some(now), remaining: sync.spec.deadline });
+    stack.applied_commit = commit.into();
+    stack.set_state(commit, SyncState::Deploying, String::new(), now);
+    Ok(changes)
+}

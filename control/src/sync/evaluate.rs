@@ -1,0 +1,166 @@
+//! The decisions that need no repository: the outcome of deployments, automatic rollbacks and drift correction.
+
+use super::verdict::{Verdict, judge};
+use super::{admit, proposal, sanitize};
+use crate::admission::{Request, SyncAction, drifted_objects};
+use crate::model::{GitSync, Release, SyncDeadline, SyncState, SyncedStack, short_commit};
+use crate::orchestrator::format_seconds;
+use crate::state::{Change, State};
+use crate::time::Timestamp;
+use std::time::Duration;
+
+const FAILED_COMMITS_MAX: usize = 10;
+/// The shortest time between attempts to revert drift.
+const REVERT_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// The next proposal for a sync. Call this about once a second while the sync [is active](GitSync::is_active).
+pub fn evaluate(state: &State, name: &str, now: Timestamp) -> Vec<Change> {
+    let Some(stored) = state.sync(name).filter(|sync| sync.is_active()) else { return Vec::new() };
+    let mut sync = GitSync::clone(stored);
+    if sync.resume_at.take_if(|at| *at <= now).is_some() {
+        sync.paused = false;
+    }
+    let mut stacks = sync.stacks.iter_mut().filter(|(_, stack)| !stored.paused && !stack.paused);
+    let changes = stacks.find_map(|(name, stack)| {
+        Evaluation { state, sync: stored, name, stack, now }.run().filter(|changes| !changes.is_empty())
+    });
+    proposal(state, sync, changes.unwrap_or_default())
+}
+
+impl GitSync {
+    /// Whether [`evaluate`] may have something to do before the record changes again.
+    pub fn is_active(&self) -> bool {
+        let is_open = |it: &SyncedStack| it.deadline.is_some() || it.drift_since.is_some() || may_recover(it);
+        self.resume_at.is_some() || !self.paused && self.stacks.values().any(|it| !it.paused && is_open(it))
+    }
+}
+
+/// A failed release that was left in place can still converge, for example once a node has joined.
+fn may_recover(stack: &SyncedStack) -> bool {
+    stack.release == 0
+        && stack.failed_release != 0
+        && stack.state == SyncState::Failed
+        && stack.message == stack.failure
+}
+
+/// One stack under evaluation. The methods update its record, and return the other changes.
+struct Evaluation<'a> {
+    state: &'a State,
+    sync: &'a GitSync,
+    name: &'a str,
+    stack: &'a mut SyncedStack,
+    now: Timestamp,
+}
+
+impl Evaluation<'_> {
+    fn run(&mut self) -> Option<Vec<Change>> {
+        let state = self.state;
+        if may_recover(self.stack) {
+            let release = state.release(self.name, self.stack.failed_release)?;
+            if judge(state, self.stack, release, self.now) == Verdict::Succeeded {
+                self.stack.failed_commits.retain(|commit| *commit != self.stack.applied_commit);
+                (self.stack.release, self.stack.state) = (release.number, SyncState::Deploying);
+                self.succeed();
+            }
+            return None;
+        }
+        let release = state.release(self.name, self.stack.release)?;
+        match self.stack.deadline {
+            Some(deadline) => self.follow_rollout(release, deadline),
+            None => self.correct_drift(release),
+        }
+    }
+
+    fn follow_rollout(&mut self, release: &Release, deadline: SyncDeadline) -> Option<Vec<Change>> {
+        let remaining = deadline.remaining.saturating_sub(self.now.since(deadline.since.unwrap_or(self.now)));
+        match judge(self.state, self.stack, release, self.now) {
+            Verdict::Succeeded => self.succeed(),
+            Verdict::Failed(why) => return self.roll_back(&why),
+            Verdict::Overridden(why) => self.fail(&format!("{why}; the stack stays as it is")),
+            Verdict::Converging(why) if remaining.is_zero() => {
+                return self.roll_back(&format!(
+                    "the deadline of {} has passed: {why}",
+                    format_seconds(self.sync.spec.deadline)
+                ));
+            }
+            Verdict::Canary => self.stack.deadline = Some(SyncDeadline { since: None, remaining }),
+            Verdict::Converging(_) | Verdict::Monitoring => {
+                self.stack.deadline =
+                    Some(SyncDeadline { since: deadline.since.or(Some(self.now)), ..deadline });
+            }
+        }
+        None
+    }
+
+    fn succeed(&mut self) {
+        let stack = &mut *self.stack;
+        (stack.good_release, stack.good_commit) = (stack.release, stack.applied_commit.clone());
+        (stack.deadline, stack.failed_release, stack.failure) = Default::default();
+        self.finish(SyncState::Synced, String::new());
+    }
+
+    fn roll_back(&mut self, why: &str) -> Option<Vec<Change>> {
+        let good = self.stack.good_release;
+        if good == 0 {
+            self.fail(&format!("{why}; there is no good release to return to"));
+            return None;
+        }
+        let request = Request::RollbackSet { owner: self.name.to_owned(), to: Some(good) };
+        let changes = admit(self.state, self.sync, &request, self.now)
+            .inspect_err(|error| self.fail(&format!("{why}; cannot roll back to release {good}: {error}")))
+            .ok()?;
+        let commit = self.stack.good_commit.clone();
+        self.fail(&format!(
+            "{why}; rolled back to release {good} ({}), which does not undo database migrations",
+            short_commit(&commit)
+        ));
+        (self.stack.release, self.stack.applied_commit) = (good, commit);
+        Some(changes)
+    }
+
+    fn fail(&mut self, message: &str) {
+        let stack = &mut *self.stack;
+        stack.failed_commits.push(stack.applied_commit.clone());
+        stack.failed_commits.drain(..stack.failed_commits.len().saturating_sub(FAILED_COMMITS_MAX));
+        (stack.failed_release, stack.failure) = (stack.release, sanitize(message));
+        stack.set_release(0);
+        self.finish(SyncState::Failed, sanitize(message));
+    }
+
+    /// Sets the state, unless it describes a newer commit that could not be deployed.
+    fn finish(&mut self, state: SyncState, message: String) {
+        if self.stack.state == SyncState::Deploying {
+            (self.stack.state, self.stack.message, self.stack.since) = (state, message, self.now);
+        }
+    }
+
+    fn correct_drift(&mut self, release: &Release) -> Option<Vec<Change>> {
+        let is_due = self.sync.revert_at(self.stack)? <= self.now;
+        // An automatic rollback may have undone the manual change.
+        let mut services =
+            release.set.services.iter().filter_map(|it| self.state.service_by_name(&it.spec.name));
+        let has_rollback =
+            services.any(|it| it.update_status.as_ref().is_some_and(|status| status.automatic));
+        if (is_due || has_rollback) && drifted_objects(self.state, release, self.now).is_empty() {
+            self.stack.clear_drift();
+        } else if is_due {
+            let action = SyncAction::RevertDrift { stack: self.name.to_owned() };
+            match admit(
+                self.state,
+                self.sync,
+                &Request::ChangeSync { name: self.sync.name.clone(), action },
+                self.now,
+            ) {
+                Ok(changes) => {
+                    self.stack.clear_drift();
+                    return Some(changes);
+                }
+                Err(error) => {
+                    self.stack.drift_error = sanitize(&error.to_string());
+                    self.stack.drift_since = Some(self.now.after(REVERT_RETRY_DELAY));
+                }
+            }
+        }
+        None
+    }
+}

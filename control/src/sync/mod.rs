@@ -1,0 +1,127 @@
+//! Deployment from git, without I/O. The leader polls a repository, reads the newest commit if [`needs_commit`] says
+//! so, and passes it to [`deploy`]. Independently, [`evaluate`] follows rollouts, rolls back and reverts drift.
+//!
+//! Both return one proposal, which changes at most one stack and the sync's record of it atomically. Call them until
+//! they return no changes. A proposal is stale if the record has changed meanwhile.
+
+mod deploy;
+mod evaluate;
+mod notices;
+mod pruning;
+mod verdict;
+
+pub use deploy::deploy;
+pub use evaluate::evaluate;
+pub(crate) use notices::describe_drift;
+pub use notices::{drift_warning, pause_notice};
+pub use pruning::{confirmation, removed_stacks};
+
+use crate::access::Caller;
+use crate::admission::{Rejection, Request, admit_as};
+use crate::audit;
+use crate::model::{DeclaredSet, GitSync, SyncState};
+use crate::state::{Change, State};
+use crate::time::Timestamp;
+
+/// Maximum number of stacks in a sync.
+pub const STACKS_MAX: usize = 200;
+const MESSAGE_BYTES_MAX: usize = 1024;
+
+/// What the leader has read from a commit.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Commit {
+    /// The commit ID.
+    pub id: String,
+    /// All its stacks.
+    pub stacks: Vec<StackSource>,
+}
+
+/// A directory with a Compose file.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StackSource {
+    /// The directory.
+    pub path: String,
+    /// The stack's qualified name; empty if the files are too broken to tell.
+    pub name: String,
+    /// What the files declare, with qualified names. The origin and pruning are the sync's.
+    pub set: Option<DeclaredSet>,
+    /// Why it cannot be deployed. A stack that is not [needed](needs_stack) may lack both this and a set.
+    pub blocker: Option<Blocker>,
+}
+
+/// Why a stack cannot be deployed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Blocker {
+    /// An image has not been pushed. The sync waits for a limited time.
+    MissingImage(String),
+    /// Something else is missing or unreachable. The sync waits indefinitely.
+    Unavailable(String),
+    /// The commit cannot be deployed.
+    Invalid(String),
+}
+
+impl StackSource {
+    /// A stack that is ready to deploy.
+    pub fn new(path: &str, set: DeclaredSet) -> Self {
+        Self { path: path.to_owned(), name: set.owner.clone(), set: Some(set), blocker: None }
+    }
+
+    /// The stack's name. Unreadable files stand for the stack that was in their directory.
+    fn name_in<'a>(&'a self, sync: &'a GitSync) -> &'a str {
+        let former = sync.stacks.iter().find(|(_, stack)| self.name.is_empty() && stack.path == self.path);
+        former.map_or(&self.name, |(name, _)| name)
+    }
+}
+
+/// Whether a sync has work to do for the commit that a poll returned.
+pub fn needs_commit(sync: &GitSync, commit: &str) -> bool {
+    let has_work =
+        || sync.confirmation.is_empty() && sync.stacks.keys().any(|it| needs_stack(sync, it, commit));
+    !sync.paused && (sync.commit != commit || has_work())
+}
+
+/// Whether a commit has yet to be deployed to a stack.
+pub fn needs_stack(sync: &GitSync, stack: &str, commit: &str) -> bool {
+    sync.stacks
+        .get(stack)
+        .is_none_or(|it| !it.paused && (it.commit != commit || it.state == SyncState::Waiting))
+}
+
+/// Why a sync cannot have a stack, if another one has it.
+pub fn conflicting_claim(state: &State, sync: &GitSync, stack: &str, path: &str) -> Option<String> {
+    let (other, claimed) = state.sync_of(stack).filter(|(other, _)| other.name != sync.name)?;
+    Some(format!(
+        "stack {stack} is in {path} of {}, but sync {} already deploys it from {} of {}; set another `name:` in one of them",
+        sync.spec.url, other.name, claimed.path, other.spec.url
+    ))
+}
+
+/// Records why the repository cannot be read, or with an empty error that it can.
+pub fn record_error(state: &State, name: &str, error: &str) -> Vec<Change> {
+    let sync = state.sync(name).map(|sync| GitSync { error: sanitize(error), ..GitSync::clone(sync) });
+    Vec::from_iter(sync.and_then(|sync| sync.into_change(state)))
+}
+
+/// The caller as which a sync deploys.
+pub fn caller(sync: &GitSync) -> Caller {
+    let identity = sync.identity();
+    Caller::new(identity.clone(), identity.grants)
+}
+
+/// Admits and audits a request of the sync itself, which is not a manual change.
+fn admit(state: &State, sync: &GitSync, request: &Request, now: Timestamp) -> Result<Vec<Change>, Rejection> {
+    let caller = caller(sync);
+    let (mut changes, _) = admit_as(state, &caller, None, request, now)?;
+    changes.retain(|change| !matches!(change, Change::SetSync { .. }));
+    changes.extend(audit::record_write(state, &caller, request, &changes));
+    Ok(changes)
+}
+
+fn proposal(state: &State, sync: GitSync, changes: Vec<Change>) -> Vec<Change> {
+    sync.into_change(state).into_iter().chain(changes).collect()
+}
+
+/// Bounds text that a repository or its server can influence, and makes it safe for terminals.
+pub fn sanitize(text: &str) -> String {
+    text[..text.floor_char_boundary(MESSAGE_BYTES_MAX)].replace(|c: char| c.is_control() && c != '\n', " ")
+}

@@ -1,0 +1,99 @@
+//! Judges the release that a sync is deploying.
+
+use crate::model::{FailureAction, Observed, Release, Service, SyncedStack};
+use crate::rollout::{self, AwaitedChange, Stage, Status};
+use crate::state::State;
+use crate::time::Timestamp;
+
+/// The state of a rollout. A release has the greatest verdict of its services.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Verdict {
+    Succeeded,
+    /// All tasks run, but not for long enough.
+    Monitoring,
+    /// Tasks are missing, for this reason.
+    Converging(String),
+    /// A canary is being evaluated or awaits promotion.
+    Canary,
+    Failed(String),
+    /// A user has replaced the new tasks, so neither a rollback nor drift correction is safe.
+    Overridden(String),
+}
+
+pub(super) fn judge(state: &State, stack: &SyncedStack, release: &Release, now: Timestamp) -> Verdict {
+    let names = release.set.services.iter().map(|service| &service.spec.name);
+    let names =
+        names.filter(|name| !release.unnamed.contains(*name) && !release.set.cron_jobs.contains_key(*name));
+    let verdicts = names.map(|name| {
+        let verdict =
+            state.service_by_name(name).and_then(|it| judge_service(state, stack, release, it, now));
+        verdict.unwrap_or_else(|| Verdict::Overridden(format!("{name} was removed during the deployment")))
+    });
+    verdicts.max().unwrap_or(Verdict::Succeeded)
+}
+
+fn judge_service(
+    state: &State,
+    stack: &SyncedStack,
+    release: &Release,
+    service: &Service,
+    now: Timestamp,
+) -> Option<Verdict> {
+    let name = &service.spec.name;
+    let status_since = |version| {
+        let awaited = AwaitedChange { version, started_at: release.at, ..AwaitedChange::default() };
+        rollout::status(state, service.id, awaited, now)
+    };
+    let mut status = status_since(release.index)?;
+    if status.stage == Stage::Superseded {
+        if stack.release != release.number || stack.drift.contains(&format!("service {name}")) {
+            return Some(Verdict::Overridden(format!(
+                "{name} was changed during the deployment, by {}",
+                status.reason
+            )));
+        }
+        // After a restart or a new secret, the service still runs what the commit declares.
+        status = status_since(0)?;
+    }
+    let is_changed = service.rollout.index >= release.index;
+    // An update includes its monitor period, but the creation of a service does not.
+    let is_monitored = is_changed
+        && service.update_status.is_none()
+        && status.progress.last_started_at.is_some_and(|at| now.since(at) < service.spec.update.monitor);
+    let reason = || describe(name, &status);
+    Some(match status.stage {
+        Stage::Failed | Stage::Paused | Stage::TimedOut | Stage::RollingBack | Stage::RolledBack => {
+            Verdict::Failed(reason())
+        }
+        _ if service.active_canary().is_some() => Verdict::Canary,
+        Stage::Succeeded if !is_monitored => Verdict::Succeeded,
+        Stage::Succeeded | Stage::Stabilizing => Verdict::Monitoring,
+        _ if is_changed && stack.good_release != 0 && keeps_crashing(state, service, &status, now) => {
+            Verdict::Failed(reason())
+        }
+        _ => Verdict::Converging(reason()),
+    })
+}
+
+/// Whether a slot is still down a monitor period after its first crash. A new service has no update that could pause.
+fn keeps_crashing(state: &State, service: &Service, status: &Status, now: Timestamp) -> bool {
+    let update = &service.spec.update;
+    let Some(stuck) = status.progress.stuck_task.as_ref().and_then(|it| state.task(it.task)) else {
+        return false;
+    };
+    let mut attempts = state.tasks_of(service.id).filter(|task| task.slot == stuck.slot);
+    service.update_status.is_none()
+        && !status.progress.is_job
+        && update.failure_action != FailureAction::Continue
+        && attempts.any(|it| {
+            matches!(it.observed, Observed::Failed | Observed::Completed)
+                && now.since(it.status.at) >= update.monitor
+        })
+}
+
+fn describe(name: &str, Status { progress, reason, .. }: &Status) -> String {
+    match reason.is_empty() {
+        true => format!("{name}: {} of {} tasks are up to date", progress.up_to_date, progress.replicas),
+        false => format!("{name}: {reason}"),
+    }
+}

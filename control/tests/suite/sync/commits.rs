@@ -1,0 +1,151 @@
+//! Commits that succeed, fail, wait or remove objects.
+
+use super::*;
+use rswarm_control::problems::{Kind, collect_problems};
+use rswarm_control::sync::Blocker;
+
+#[test]
+fn each_stack_gets_one_release_and_an_idle_hour_writes_nothing() {
+    let mut ops = Ops::new(&["shop", "blog", "wiki"].map(|name| stack(name, "web=v1")));
+    ops.assert("synced", "v1", "");
+    assert_eq!(ops.world.state.releases().filter(|it| it.set.origin.ends_with(&ops.head.id)).count(), 3);
+    let index = ops.world.state.applied_index();
+    assert_eq!(ops.run(3600).world.state.applied_index(), index);
+}
+
+#[test]
+fn a_crashing_commit_is_rolled_back_in_time_and_not_retried() {
+    for services in ["web=broken", "web=v1 new=broken"] {
+        let mut ops = Ops::new(&[stack("shop", "web=v1"), stack("blog", "web=v1")]);
+        ops.push(&[stack("shop", services), stack("blog", "web=v2")]).run(10).assert(
+            "failed",
+            "v1",
+            "database migrations",
+        );
+        ops.run(60).assert("failed", "v1", "code 1");
+        assert_eq!(ops.sync().stacks["blog"].state, SyncState::Synced);
+        assert!(collect_problems(&ops.world.state, ops.world.now).iter().any(|it| it.kind == Kind::Sync));
+        assert_eq!(ops.push(&[stack("shop", services), stack("blog", "web=v3")]).releases(), 3);
+        assert_eq!(ops.act(SyncAction::Retry).run(30).releases(), 5);
+        ops.push(&[stack("shop", "web=v2")]).run(60).assert("synced", "v2", "");
+    }
+}
+
+#[test]
+fn a_first_commit_that_fails_stays_and_can_recover() {
+    let constrain = |spec: &mut ServiceSpec| {
+        std::sync::Arc::make_mut(&mut spec.task)
+            .placement
+            .constraints
+            .push("node.hostname==n2".parse().unwrap());
+    };
+    let mut ops = Ops::new(&[shop_with("v1", constrain)]);
+    ops.run(70).assert("failed", "v1", "no good release");
+    ops.world.join("n2", Role::Worker, capacity(8)).unwrap();
+    ops.run(15).assert("synced", "v1", "");
+}
+
+#[test]
+fn the_good_release_outlives_ten_others_and_a_snapshot() {
+    let mut ops = Ops::new(&[stack("shop", "web=v1")]);
+    for round in 0..7 {
+        ops.push(&[stack("shop", &format!("web=broken other{round}=v1"))]).run(30).assert(
+            "failed",
+            "v1",
+            "release 1 ",
+        );
+    }
+    assert_eq!(
+        rswarm_control::state::State::restore(ops.world.state.snapshot()).releases_of("shop")[0].number,
+        1
+    );
+}
+
+#[test]
+fn a_commit_waits_fifteen_minutes_for_its_image() {
+    let early = |image: &str| StackSource {
+        blocker: Some(Blocker::MissingImage(format!("no image {image}"))),
+        ..stack("shop", &format!("web={image}"))
+    };
+    let mut ops = Ops::new(&[stack("shop", "web=v1")]);
+    // The earlier commit is still supervised.
+    ops.push(&[stack("shop", "web=broken")]).push(&[early("v2")]).run(890).assert(
+        "waiting",
+        "v1",
+        "no image v2",
+    );
+    ops.head.stacks[0].blocker = None;
+    ops.run(60).assert("synced", "v2", "");
+    ops.push(&[early("v3")]).run(901).assert("failed", "v2", "15 minutes");
+}
+
+#[test]
+fn the_deadline_stops_during_a_canary() {
+    let with_canary = |image| {
+        let canary = Some(CanaryConfig { weight: 10, ..CanaryConfig::default() });
+        [shop_with(image, |spec| {
+            spec.strategy = Some(RolloutStrategy { canary, ..RolloutStrategy::default() })
+        })]
+    };
+    let mut ops = Ops::new(&with_canary("v1"));
+    ops.push(&with_canary("v2")).run(700).assert("deploying", "v2", "");
+    ops.submit(&Request::PromoteCanary { service: "shop_web".into() }).run(60).assert("synced", "v2", "");
+    let stable = ops.world.running();
+    ops.push(&with_canary("broken")).run(30).assert("failed", "v2", "release 2 ");
+    // Drift correction must not bring back a canary that a user has rejected.
+    ops.push(&with_canary("v3"))
+        .run(10)
+        .submit(&Request::RollbackService { service: "shop_web".into(), to: None });
+    ops.run(3700).assert("failed", "v2", "");
+    assert_eq!(ops.world.running(), stable);
+}
+
+#[test]
+fn a_slow_deployment_is_rolled_back_at_its_deadline() {
+    let mut ops = Ops::new(&[stack("shop", "web=v1")]);
+    let spec = Box::new(SyncSpec { deadline: Duration::from_secs(20), ..ops.sync().spec.clone() });
+    ops.act(SyncAction::Update { spec, secrets: SyncSecrets::default() });
+    ops.push(&[shop_with("v2", |spec| spec.update.delay = Duration::from_secs(100))]);
+    ops.run(19).assert("deploying", "v2", "").run(2).assert("failed", "v1", "deadline");
+}
+
+#[test]
+fn a_deleted_stack_is_removed_but_an_unreadable_or_empty_commit_removes_nothing() {
+    let mut ops = Ops::new(&[stack("shop", "web=v1"), stack("blog", "web=v1")]);
+    let blocker = Some(Blocker::Invalid("bad\x1bYAML".into()));
+    let unreadable = StackSource { path: "shop".into(), name: String::new(), set: None, blocker };
+    ops.push(&[unreadable, stack("blog", "web=v1")]).assert("failed", "v1", "bad YAML");
+    assert!(ops.push(&[]).sync().error.contains("0 stacks"));
+    assert_eq!(ops.world.state.services().count(), 2);
+    assert_eq!(
+        ops.push(&[stack("shop", "web=v1")]).assert("synced", "v1", "").world.state.services().count(),
+        1
+    );
+}
+
+#[test]
+fn large_removals_and_renames_wait_for_confirmation() {
+    let five = "web=v1 a=v1 b=v1 c=v1 d=v1";
+    for (stacks, reason, left) in [
+        (vec![stack("shop", "web=v1 a=v1 b=v1 c=v1")], "6 of 10 objects: service blog_a,", 4),
+        (vec![stack("shop", five), stack("news", "web=v1")], "set `name: blog`", 6),
+    ] {
+        let mut ops = Ops::new(&[stack("shop", five), stack("blog", five)]);
+        ops.push(&stacks).run(5).assert("waiting", "v1", "confirmation");
+        assert!(ops.sync().confirmation.contains(reason), "{}", ops.sync().confirmation);
+        assert_eq!(ops.world.state.services().count(), 10);
+        ops.act(SyncAction::Confirm).run(15).assert("synced", "v1", "");
+        assert_eq!(ops.world.state.services().count(), left);
+    }
+}
+
+#[test]
+fn a_new_leader_finishes_a_deployment_without_repeating_it() {
+    let mut ops = Ops::new(&[stack("shop", "web=v1")]);
+    let commit = Commit { id: "late".into(), stacks: vec![stack("shop", "web=v3")] };
+    let late = sync::deploy(&ops.world.state, "ops", &commit, ops.world.now);
+    ops.push(&[stack("shop", "web=v2")]).run(1).world.new_leader();
+    assert!(ops.world.commit(late).is_err());
+    ops.run(60).assert("synced", "v2", "");
+    assert_eq!((ops.releases(), ops.world.state.tasks().count()), (2, 4));
+}

@@ -1,0 +1,121 @@
+//! Deployment from git, on the leader. This module polls and reads repositories, and commits what
+//! [`rswarm_control::sync`] decides.
+
+mod poller;
+mod reader;
+pub mod source;
+pub mod webhook;
+
+pub(crate) use reader::{Reader, SetChecks};
+
+use crate::clock;
+use crate::manager::Leadership;
+use crate::manager::cluster::{Cluster, WriteError};
+use crate::member::Member;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use rswarm_control::model::GitSync;
+use rswarm_control::state::{Change, State};
+use rswarm_control::time::Timestamp;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+const EVALUATION_INTERVAL: Duration = Duration::from_millis(500);
+/// The time between checks whether this node has become a manager.
+const ROLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs the syncs during each of this member's terms as leader. Never returns.
+pub(crate) async fn run(member: Arc<Member>, checks: Arc<dyn SetChecks>) {
+    loop {
+        if let Some(mut terms) = member.manager().map(|manager| manager.watch_leadership()) {
+            loop {
+                let term = terms.borrow_and_update().clone();
+                if let Some((leadership, manager)) = term.zip(member.manager()) {
+                    let reader = Reader::new(&member, manager.cluster().clone(), checks.clone());
+                    leadership.stop.run_until_cancelled(run_term(&reader, &leadership)).await;
+                }
+                if terms.changed().await.is_err() {
+                    break;
+                }
+            }
+        }
+        tokio::time::sleep(ROLE_CHECK_INTERVAL).await;
+    }
+}
+
+async fn run_term(reader: &Reader, leadership: &Leadership) {
+    let mut applied = reader.cluster.view().watch();
+    let (mut names, mut running) = (BTreeSet::new(), FuturesUnordered::new());
+    loop {
+        for sync in reader.cluster.state().syncs() {
+            if names.insert(sync.name.clone()) {
+                running.push(run_sync(reader, leadership, sync.clone()));
+            }
+        }
+        tokio::select! {
+            Some(name) = running.next() => { names.remove(&name); }
+            changed = applied.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+/// Returns the sync's name once it is removed, paused, resumed or reconfigured. That cancels a fetch or a build.
+async fn run_sync(reader: &Reader, leadership: &Leadership, sync: Arc<GitSync>) -> String {
+    let (cluster, name, polls) = (&reader.cluster, &sync.name, &leadership.sync_polls);
+    let is_same =
+        |now: &GitSync| (&now.spec, &now.secrets, now.paused) == (&sync.spec, &sync.secrets, sync.paused);
+    tokio::select! {
+        biased;
+        () = wait_while(cluster, name, is_same) => {}
+        () = evaluate(cluster, name) => {}
+        () = poller::run(reader, polls, &sync), if !sync.paused => {}
+    }
+    if cluster.state().sync(name).is_none_or(|sync| sync.paused) {
+        polls.remove(name);
+    }
+    name.clone()
+}
+
+async fn evaluate(cluster: &Cluster, name: &str) {
+    loop {
+        wait_while(cluster, name, |sync| !sync.is_active()).await;
+        match propose(cluster, |state, now| rswarm_control::sync::evaluate(state, name, now)).await {
+            Ok(true) => continue,
+            Ok(false) => {}
+            Err(error) => tracing::warn!(%error, sync = name, "cannot record the progress of a sync"),
+        }
+        tokio::time::sleep(EVALUATION_INTERVAL).await;
+    }
+}
+
+/// Waits while a sync exists and meets a condition.
+async fn wait_while(cluster: &Cluster, name: &str, holds: impl Fn(&GitSync) -> bool) {
+    let mut applied = cluster.view().watch();
+    while cluster.state().sync(name).is_some_and(|sync| holds(sync)) {
+        if applied.changed().await.is_err() {
+            // The manager is stopping, which ends the term.
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// Proposes the changes of a decision. Returns whether there were any; if so, the caller decides again.
+async fn propose(
+    cluster: &Cluster,
+    mut decide: impl FnMut(&State, Timestamp) -> Vec<Change>,
+) -> Result<bool, WriteError> {
+    let mut id_lock = None;
+    loop {
+        let state = cluster.state();
+        let now = clock::cluster_time_after(state.cluster_time());
+        let changes = decide(&state, now);
+        if changes.is_empty() {
+            return Ok(false);
+        }
+        if id_lock.is_some() || !changes.iter().any(Change::creates_object) {
+            return cluster.commit(changes, now).await.map(|_| true);
+        }
+        id_lock = Some(cluster.lock_id_allocation().await);
+    }
+}

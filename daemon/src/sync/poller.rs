@@ -1,0 +1,156 @@
+//! Polls one repository, and deploys its new commits.
+
+use super::propose;
+use super::reader::{Checkout, Reader};
+use super::source::{ErrorKind, Head, SourceError};
+use crate::clock;
+use crate::manager::cluster::WriteError;
+use crate::manager::sync_polls::SyncPolls;
+use rswarm_control::model::{GitSync, short_commit};
+use rswarm_control::state::Change;
+use rswarm_control::sync::{Blocker, Commit, deploy, needs_commit, record_error, sanitize};
+use rswarm_proto::secret::random_bytes;
+use rswarm_raft::ProposeError;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// The number of failed polls in a row that is reported.
+const FAILURES_REPORTED: u32 = 3;
+/// The shortest time between polls that webhooks cause.
+const WEBHOOK_INTERVAL: Duration = Duration::from_secs(2);
+/// The longest time between attempts for a new commit that is waiting, or after a failure that is not reported yet.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a commit counts as new.
+const RETRY_PERIOD: Duration = Duration::from_secs(15 * 60);
+
+/// Polls with the settings of `sync`. Never returns.
+pub(super) async fn run(reader: &Reader, polls: &SyncPolls, sync: &GitSync) {
+    let (name, mut poller) = (&sync.name, Poller { reader, name: &sync.name, fetched: None });
+    let (mut failures, mut next_webhook) = (0_u32, Instant::now());
+    loop {
+        let status = polls.update(name, |it| (it.has_webhook, it.next_ms) = (false, None));
+        let is_requested = status.requested > status.completed;
+        let error = poller.poll(sync, is_requested).await.err();
+        failures = if error.is_some() { failures.saturating_add(1) } else { 0 };
+        // An outage is recorded once, even if its message varies.
+        let is_recorded = error.as_ref().is_none_or(|it| it.kind == ErrorKind::Invalid)
+            || is_requested
+            || failures == FAILURES_REPORTED;
+        let error = error.map(|it| sanitize(&it.message)).unwrap_or_default();
+        while is_recorded
+            && matches!(
+                propose(&reader.cluster, |state, _| record_error(state, name, &error)).await,
+                Ok(true)
+            )
+        {}
+
+        let is_waiting =
+            poller.fetched.as_ref().is_some_and(|it| it.result.is_ok() && it.at.elapsed() < RETRY_PERIOD);
+        let is_retry = is_waiting || (1..FAILURES_REPORTED).contains(&failures);
+        let delay =
+            with_jitter(if is_retry { sync.spec.interval.min(RETRY_INTERVAL) } else { sync.spec.interval });
+        let now = clock::now();
+        polls.update(name, |it| {
+            (it.completed, it.error) = (status.requested, error);
+            (it.last_ms, it.next_ms) = (Some(now.0), Some(now.after(delay).0));
+        });
+        let webhook = async move {
+            polls.wait_for(name, |it| it.has_webhook).await;
+            sleep_until(next_webhook).await;
+        };
+        tokio::select! {
+            () = sleep(delay) => {}
+            () = polls.wait_for(name, |it| it.requested > it.completed) => {}
+            () = webhook => next_webhook = Instant::now() + WEBHOOK_INTERVAL,
+        }
+    }
+}
+
+/// Shortens a delay by up to a fifth, which staggers the polls that a new leader starts together.
+fn with_jitter(delay: Duration) -> Duration {
+    delay.mul_f64(1.0 - f64::from(random_bytes::<1>()[0]) / 255.0 / 5.0)
+}
+
+struct Poller<'a> {
+    reader: &'a Reader,
+    name: &'a str,
+    /// The newest commit while it is waiting or invalid, so that it is not downloaded again.
+    fetched: Option<Fetched>,
+}
+
+struct Fetched {
+    head: Head,
+    at: Instant,
+    result: Result<Checkout, SourceError>,
+}
+
+impl Poller<'_> {
+    async fn poll(&mut self, settings: &GitSync, is_requested: bool) -> Result<(), SourceError> {
+        let (reader, name) = (self.reader, self.name);
+        let head = reader.poll(settings).await?;
+        let cached = self.fetched.take().filter(|it| it.head == head && !is_requested);
+        let Some(sync) = reader.cluster.state().sync(name).cloned() else { return Ok(()) };
+        // Another sync may have given up a stack.
+        let retries_claims = is_requested && !sync.rejected.is_empty();
+        if !needs_commit(&sync, &head.commit) && !retries_claims {
+            return Ok(());
+        }
+        let fetched = match cached {
+            Some(cached) => cached,
+            None => match reader.fetch(settings, &head).await {
+                Err(error) if error.kind != ErrorKind::Invalid => return Err(error),
+                result => Fetched { head: head.clone(), at: Instant::now(), result },
+            },
+        };
+        let checkout = self.fetched.insert(fetched).result.as_ref().map_err(|error| SourceError {
+            kind: ErrorKind::Invalid,
+            message: format!("cannot deploy {}: {error}", short_commit(&head.commit)),
+        })?;
+        let (commit, _) = reader.read(&sync, checkout, false).await;
+        deploy_commit(reader, settings, commit).await.map_err(|error| SourceError {
+            kind: ErrorKind::Unavailable,
+            message: format!("cannot record the deployment: {error}"),
+        })?;
+        if reader.cluster.state().sync(name).is_none_or(|sync| !needs_commit(sync, &head.commit)) {
+            self.fetched = None;
+        }
+        Ok(())
+    }
+}
+
+/// Commits one stack after another. The files of each are checked once admission has accepted its release.
+async fn deploy_commit(reader: &Reader, sync: &GitSync, mut commit: Commit) -> Result<(), WriteError> {
+    let mut checked = BTreeSet::new();
+    loop {
+        let mut released = None;
+        let proposed = propose(&reader.cluster, |state, now| {
+            let changes = deploy(state, &sync.name, &commit, now);
+            released = changes.iter().find_map(|change| match change {
+                Change::AddRelease(release) => Some(release.set.owner.clone()),
+                _ => None,
+            });
+            let is_current = state.sync(&sync.name).is_some_and(|it| it.spec == sync.spec);
+            if is_current && released.as_ref().is_none_or(|it| checked.contains(it)) {
+                changes
+            } else {
+                Vec::new()
+            }
+        })
+        .await;
+        let stack = commit.stacks.iter_mut().find(|it| Some(&it.name) == released.as_ref());
+        match (proposed, stack) {
+            (Ok(true), _) => {}
+            (Ok(false), Some(stack)) if checked.insert(stack.name.clone()) => {
+                if let Some(set) = &stack.set {
+                    stack.blocker = reader.checks.check_files(sync, set).await.err();
+                }
+            }
+            (Ok(false), _) => return Ok(()),
+            (Err(error @ WriteError::Propose(ProposeError::TooLarge { .. })), Some(stack)) => {
+                stack.blocker = Some(Blocker::Invalid(tonic::Status::from(error).message().to_owned()));
+            }
+            (Err(error), _) => return Err(error),
+        }
+    }
+}

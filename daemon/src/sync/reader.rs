@@ -1,0 +1,177 @@
+//! Turns a commit into the apply sets of its stacks, with the permissions of the sync.
+
+use super::source::{self, ErrorKind, Head, Layout, PrepareOptions, Remote, Revision, SourceError, Sources};
+use crate::manager::cluster::Cluster;
+use crate::member::Member;
+use crate::rpc::Connector;
+use futures_util::future::join_all;
+use rswarm_control::model::{DeclaredSet, GitSync, local_name, namespace_of, sibling};
+use rswarm_control::sync::{Blocker, Commit, STACKS_MAX, StackSource, conflicting_claim, needs_stack};
+use rswarm_proto::v1 as pb;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// These limit the child processes of all syncs. Each kind has its own limit, so that slow servers and builds do not
+/// hold up the rest.
+static FETCHES: Semaphore = Semaphore::const_new(8);
+static PARSERS: Semaphore = Semaphore::const_new(4);
+static BUILDERS: Semaphore = Semaphore::const_new(4);
+
+/// The steps that the API takes before it admits a deployment.
+#[tonic::async_trait]
+pub(crate) trait SetChecks: Send + Sync {
+    /// Parses a set into `source`, and resolves its images.
+    async fn resolve_set(
+        &self,
+        sync: &GitSync,
+        wire: pb::DeclaredSet,
+        source: &mut StackSource,
+    ) -> Result<(), Blocker>;
+
+    /// Checks the set's certificates, replicates its uploads, and looks for merge conflicts.
+    async fn check_files(&self, sync: &GitSync, set: &DeclaredSet) -> Result<(), Blocker>;
+}
+
+/// Reads repositories.
+pub(crate) struct Reader {
+    pub(super) cluster: Cluster,
+    pub(super) checks: Arc<dyn SetChecks>,
+    sources: Sources,
+    connector: Connector,
+}
+
+/// A fetched commit, with the directories of its stacks.
+pub(crate) struct Checkout {
+    pub(crate) commit: source::Commit,
+    stacks: Vec<source::StackSource>,
+}
+
+impl Reader {
+    pub(crate) fn new(member: &Member, cluster: Cluster, checks: Arc<dyn SetChecks>) -> Self {
+        let host = member.host_services();
+        let (sources, connector) =
+            (Sources::new(&host.config.cgroup_parent), host.task_sockets.connector().clone());
+        Self { cluster, checks, sources, connector }
+    }
+
+    /// Finds the newest commit.
+    pub(crate) async fn poll(&self, sync: &GitSync) -> Result<Head, SourceError> {
+        let revision = match (sync.spec.branch.as_str(), sync.spec.tag.as_str()) {
+            ("", "") => Revision::DefaultBranch,
+            ("", pattern) => Revision::Tag(pattern.to_owned()),
+            (branch, _) => Revision::Branch(branch.to_owned()),
+        };
+        self.sources.poll(&remote(sync), &revision).await
+    }
+
+    pub(crate) async fn fetch(&self, sync: &GitSync, head: &Head) -> Result<Checkout, SourceError> {
+        let _permit = FETCHES.acquire().await;
+        let commit = self.sources.fetch(&remote(sync), head, &sync.spec.allowed_signers).await?;
+        let stacks = self.sources.discover(&commit, &layout(sync)).await?;
+        if stacks.len() > STACKS_MAX {
+            let message =
+                format!("the repository has more than {STACKS_MAX} stacks; select some with --path");
+            return Err(SourceError { kind: ErrorKind::Invalid, message });
+        }
+        Ok(Checkout { commit, stacks })
+    }
+
+    /// Reads the stacks that need the commit, or for a dry run all. Also returns the warnings of each.
+    pub(crate) async fn read(
+        &self,
+        sync: &GitSync,
+        checkout: &Checkout,
+        dry_run: bool,
+    ) -> (Commit, Vec<Vec<String>>) {
+        let mut reads = Vec::new();
+        for found in &checkout.stacks {
+            reads.push(self.read_stack(sync, &checkout.commit, found, dry_run));
+        }
+        let (stacks, warnings) = join_all(reads).await.into_iter().unzip();
+        (Commit { id: checkout.commit.id.clone(), stacks }, warnings)
+    }
+
+    async fn read_stack(
+        &self,
+        sync: &GitSync,
+        commit: &source::Commit,
+        found: &source::StackSource,
+        dry_run: bool,
+    ) -> (StackSource, Vec<String>) {
+        let name = found.name.as_ref().map(|name| sibling(&sync.name, name)).unwrap_or_default();
+        let conflict = conflicting_claim(&self.cluster.state(), sync, &name, &found.directory);
+        let blocker = found.name.clone().err().or(conflict).map(Blocker::Invalid);
+        let (mut stack, mut warnings) =
+            (StackSource { path: found.directory.clone(), name, set: None, blocker }, Vec::new());
+        if stack.blocker.is_none() && (dry_run || needs_stack(sync, &stack.name, &commit.id)) {
+            match self.prepare(sync, commit, &mut stack, dry_run).await {
+                Ok(found) => warnings = found,
+                Err(blocker) => stack.blocker = Some(blocker),
+            }
+        }
+        (stack, warnings)
+    }
+
+    async fn prepare(
+        &self,
+        sync: &GitSync,
+        commit: &source::Commit,
+        stack: &mut StackSource,
+        dry_run: bool,
+    ) -> Result<Vec<String>, Blocker> {
+        let options = PrepareOptions {
+            directory: stack.path.clone(),
+            name: local_name(&stack.name).to_owned(),
+            namespace: namespace_of(&sync.name).to_owned(),
+            build: sync.spec.build,
+            dry_run,
+            prune: sync.spec.prune,
+            is_compose: self
+                .cluster
+                .state()
+                .releases_of(&stack.name)
+                .last()
+                .is_some_and(|it| it.set.compose.is_some()),
+        };
+        let limit = if options.build && !dry_run { &BUILDERS } else { &PARSERS };
+        let permit = limit.acquire().await;
+        let api = self
+            .connector
+            .connect(sync.identity())
+            .map_err(|error| Blocker::Unavailable(format!("cannot connect to the daemon: {error}")))?;
+        let prepared =
+            self.sources.prepare(commit, &layout(sync), &options, api).await.map_err(
+                |error| match error.kind {
+                    ErrorKind::Invalid => Blocker::Invalid(error.message),
+                    ErrorKind::Unavailable | ErrorKind::MissingExternal => {
+                        Blocker::Unavailable(error.message)
+                    }
+                },
+            )?;
+        drop(permit);
+        let (owner, origin) = (stack.name.clone(), sync.spec.origin(&commit.id));
+        self.checks.resolve_set(sync, pb::DeclaredSet { owner, origin, ..prepared.set }, stack).await?;
+        Ok(prepared.warnings)
+    }
+}
+
+fn remote(GitSync { spec, secrets, .. }: &GitSync) -> Remote {
+    Remote {
+        url: spec.url.clone(),
+        username: spec.username.clone(),
+        token: secrets.token.clone().map(|token| token.0).unwrap_or_default(),
+        ca_pem: spec.ca_pem.clone(),
+        insecure: spec.insecure,
+        allows_host_addresses: spec.allows_host_addresses,
+    }
+}
+
+fn layout(GitSync { spec, .. }: &GitSync) -> Layout {
+    Layout {
+        repository_name: spec.repository_name().to_owned(),
+        path: spec.path.clone(),
+        files: spec.files.clone(),
+        env_files: spec.env_files.clone(),
+        profiles: spec.profiles.clone(),
+    }
+}
