@@ -59,7 +59,9 @@ impl Masking {
         for container in &mut masked.containers {
             let own = container.labels.get(VISIBLE_LABEL).filter(|_| visible.is_empty());
             let visible = own.map_or(visible, String::as_str);
-            for variable in container.env.iter_mut().filter(|it| self.hides(&it.name, &it.value, visible)) {
+            let hooks = container.options.post_start.iter_mut().chain(&mut container.options.pre_stop);
+            let variables = container.env.iter_mut().chain(hooks.flat_map(|hook| &mut hook.env));
+            for variable in variables.filter(|it| self.hides(&it.name, &it.value, visible)) {
                 REDACTED.clone_into(&mut variable.value);
             }
             for mount in &mut container.mounts {
@@ -146,15 +148,26 @@ pub(crate) fn restore_redacted(
     before: Option<&ServiceSpec>,
 ) -> Result<(), Rejection> {
     reveal_volume_options(spec, before)?;
-    let mut variables = spec.task.containers.iter().flat_map(|container| &container.env);
-    if !variables.any(|variable| variable.value == REDACTED) {
+    let variables = || spec.task.containers.iter().flat_map(|it| it.env.iter().chain(it.options.hook_env()));
+    if !variables().any(|variable| variable.value == REDACTED) {
         return Ok(());
     }
     for (at, container) in Arc::make_mut(&mut spec.task).containers.iter_mut().enumerate() {
-        let existing =
-            before.and_then(|before| before.task.containers.get(at)).map(|existing| &existing.env[..]);
+        let existing = before
+            .and_then(|before| before.task.matching_container(at, &container.name))
+            .map(|existing| &existing.env[..]);
         for variable in container.env.iter_mut().filter(|variable| variable.value == REDACTED) {
             variable.value = resolve_placeholder(&variable.name, existing.unwrap_or_default())?;
+        }
+        let former = before
+            .and_then(|before| before.task.matching_container(at, &container.name))
+            .map(|it| &it.options);
+        let mut former = former.into_iter().flat_map(|it| it.post_start.iter().chain(&it.pre_stop));
+        for hook in container.options.post_start.iter_mut().chain(&mut container.options.pre_stop) {
+            let existing = former.next().map_or(&[][..], |hook| &hook.env);
+            for variable in hook.env.iter_mut().filter(|variable| variable.value == REDACTED) {
+                variable.value = resolve_placeholder(&variable.name, existing)?;
+            }
         }
     }
     Ok(())

@@ -89,10 +89,18 @@ pub const HTTP_OPTIONS: u32 = 7;
 pub const REASON_CODES: u32 = 7;
 /// The level from which nodes can run the tasks of other namespaces than `default`.
 pub const QUALIFIED_NAMES: u32 = 7;
+/// The level from which secrets and configs may be empty.
+pub const EMPTY_CONTENTS: u32 = 7;
 /// Cron jobs.
 pub const CRON_JOBS: u32 = 7;
+/// Autoscaling policies, and the load reports that they need.
+pub const AUTOSCALING: u32 = 7;
 /// Namespaces, quotas and admission policies.
 pub const NAMESPACES: u32 = 7;
+/// Deployment from git.
+pub const SYNCS: u32 = 7;
+/// Named endpoints, traffic splits and the DNS names of ordered slots.
+pub const NAMED_ENDPOINTS: u32 = 7;
 
 /// The lowest level at which a daemon supports everything in a task's spec. An older daemon would silently ignore
 /// parts of the spec.

@@ -2,10 +2,39 @@
 
 use crate::ids::{ServiceId, TaskId};
 use crate::model::{Service, Slot, Task, local_name};
+use std::collections::BTreeMap;
 
 /// Whether `text` has a different value for each of a service's tasks.
 pub(crate) fn is_per_task(text: &str) -> bool {
     text.contains(".Task.")
+}
+
+/// Expands `$(NAME)` as Kubernetes does: `$$` is a literal `$`, unknown names are left alone, and values are not
+/// expanded again. Returns `None` if the result exceeds `bytes_max`.
+pub fn expand_variables(
+    text: &str,
+    variables: &BTreeMap<String, String>,
+    bytes_max: usize,
+) -> Option<String> {
+    let (mut expanded, mut rest) = (String::new(), text);
+    while let Some((before, after)) = rest.split_once('$') {
+        expanded.push_str(before);
+        if let Some((name, tail)) = after.strip_prefix('(').and_then(|inner| inner.split_once(')')) {
+            match variables.get(name) {
+                Some(value) => expanded.push_str(value),
+                None => expanded.extend(["$(", name, ")"]),
+            }
+            rest = tail;
+        } else {
+            expanded.push('$');
+            rest = after.strip_prefix('$').unwrap_or(after);
+        }
+        if expanded.len() > bytes_max {
+            return None;
+        }
+    }
+    expanded.push_str(rest);
+    (expanded.len() <= bytes_max).then_some(expanded)
 }
 
 /// The values of the placeholders.
@@ -90,6 +119,20 @@ impl<'a> Placeholders<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn variables_are_expanded_as_in_kubernetes() {
+        let variables = [("A".into(), "1".into()), ("B".into(), "$(A)".into())].into();
+        for (text, expected) in [
+            ("$(A)-$(A)", Some("1-1")),
+            ("$$(A) $$$(A)", Some("$(A) $1")),
+            ("$(B)$(C)", Some("$(A)$(C)")),
+            ("$A $(A $", Some("$A $(A $")),
+            ("$(B)$(B)$(B)", None),
+        ] {
+            assert_eq!(expand_variables(text, &variables, 10).as_deref(), expected, "{text}");
+        }
+    }
 
     #[test]
     #[rustfmt::skip]

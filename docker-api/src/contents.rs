@@ -28,6 +28,10 @@ pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure>
     let kind = kind(call);
     let (ContentDraft { name, labels, template, bytes, .. }, _) =
         read::parse_content(&call.read_json().await?, kind)?;
+    // Scripts rely on Docker to reject the empty output of a failed command.
+    if bytes.0.is_empty() {
+        return Err(Failure::invalid(format!("{kind} {}: the data is empty", name.escape_debug())));
+    }
     let mut client = api.client();
     let request = pb::CreateContentRequest {
         kind: pb::ContentKind::from(kind).into(),

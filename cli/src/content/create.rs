@@ -16,6 +16,9 @@ pub struct Create {
     /// File to read, or - for standard input
     #[arg(value_name = "FILE|-")]
     file: PathBuf,
+    /// Accept empty data
+    #[arg(long)]
+    allow_empty: bool,
     /// Set a label
     #[arg(short, long = "label", value_name = "KEY[=VALUE]", value_parser = short::parse_label)]
     labels: Vec<(String, String)>,
@@ -26,9 +29,9 @@ pub struct Create {
 
 impl Create {
     pub async fn run(self, kind: ContentKind, cx: &mut Context) -> Result<()> {
-        let Self { name, file, labels, template_driver } = self;
+        let Self { name, file, allow_empty, labels, template_driver } = self;
         let what = || format!("cannot create {kind} `{name}`");
-        let bytes = input::read(cx, kind, &name, &file).with_context(what)?;
+        let bytes = input::read(cx, kind, &name, &file, allow_empty).with_context(what)?;
         let mut client = cx.client().await?;
         let request = pb::CreateContentRequest {
             kind: pb::ContentKind::from(kind).into(),

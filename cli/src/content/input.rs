@@ -9,10 +9,19 @@ use std::io::{IsTerminal as _, Read as _, stdin};
 use std::path::Path;
 
 /// Reads `file`, or standard input if it is `-`. On a terminal, prompts for a secret without echoing it.
-pub fn read(cx: &mut Context, kind: ContentKind, name: &str, file: &Path) -> Result<Vec<u8>> {
+pub fn read(
+    cx: &mut Context,
+    kind: ContentKind,
+    name: &str,
+    file: &Path,
+    allow_empty: bool,
+) -> Result<Vec<u8>> {
     let is_stdin = file.as_os_str() == "-";
     if is_stdin && kind == ContentKind::Secret && stdin().is_terminal() {
         let entered = prompt_user(cx, &format!("Value of {name} (not shown): "), true, "specify a file")?;
+        if allow_empty && entered.is_empty() {
+            return Ok(Vec::new());
+        }
         return Ok(validate_size(kind, "the entered value", entered.into_bytes())?);
     }
     let source = if is_stdin { "standard input".to_owned() } else { file.display().to_string() };
@@ -24,6 +33,9 @@ pub fn read(cx: &mut Context, kind: ContentKind, name: &str, file: &Path) -> Res
         false => File::open(file).and_then(|file| file.take(limit).read_to_end(&mut bytes)),
     };
     read.with_context(|| format!("cannot read {source}"))?;
+    if allow_empty && bytes.is_empty() {
+        return Ok(bytes);
+    }
     Ok(validate_size(kind, &source, bytes)?)
 }
 
@@ -31,7 +43,7 @@ pub fn read(cx: &mut Context, kind: ContentKind, name: &str, file: &Path) -> Res
 fn validate_size(kind: ContentKind, source: &str, bytes: Vec<u8>) -> Result<Vec<u8>, Failure> {
     let max_bytes = kind.max_bytes();
     if bytes.is_empty() {
-        return Err(Failure::general(format!("{source} is empty: a {kind} must contain at least one byte")));
+        return Err(Failure::general(format!("{source} is empty: use --allow-empty if that is intended")));
     }
     if bytes.len() > max_bytes {
         let failure = Failure::general(format!(
@@ -56,7 +68,7 @@ mod tests {
         assert_eq!(checked(ContentKind::Config, 1_023_999), Ok(1_023_999));
         let large = "x is too large: the maximum size of a secret is 511999 bytes".to_owned();
         assert_eq!(checked(ContentKind::Secret, 512_000), Err(large));
-        let empty = "x is empty: a config must contain at least one byte".to_owned();
+        let empty = "x is empty: use --allow-empty if that is intended".to_owned();
         assert_eq!(checked(ContentKind::Config, 0), Err(empty));
     }
 }

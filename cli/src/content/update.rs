@@ -20,6 +20,9 @@ pub struct Update {
     /// File with the new version, or - for standard input; omit it to change only labels
     #[arg(value_name = "FILE|-")]
     file: Option<PathBuf>,
+    /// Accept empty data
+    #[arg(long)]
+    allow_empty: bool,
     /// Add or replace a label
     #[arg(long, value_name = "KEY[=VALUE]", value_parser = short::parse_label)]
     label_add: Vec<(String, String)>,
@@ -35,11 +38,11 @@ pub struct Update {
 impl Update {
     /// Runs the command and waits for the services that use the object.
     pub async fn run(self, kind: ContentKind, cx: &mut Context) -> Result<()> {
-        let Self { content: name, file, label_add, label_rm, dry, wait } = self;
+        let Self { content: name, file, allow_empty, label_add, label_rm, dry, wait } = self;
         let what = || format!("cannot update {kind} `{name}`");
         let replace_labels = !label_add.is_empty() || !label_rm.is_empty();
         let bytes = match &file {
-            Some(file) => Some(input::read(cx, kind, &name, file).with_context(what)?),
+            Some(file) => Some(input::read(cx, kind, &name, file, allow_empty).with_context(what)?),
             None if replace_labels => None,
             None => {
                 let failure = Failure::usage_error(format!("nothing to update in {kind} `{name}`"));

@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 #[derive(Debug, Default, clap::Args)]
 pub struct ContentOptions {
     /// Mount a secret as a file in /run/secrets, or at target=PATH. A new version replaces the task, or only the file
-    /// with on-change=none or on-change=signal=HUP
+    /// with on-change=none or on-change=signal=HUP. With type=env, target names a variable
     #[arg(long = "secret", value_name = "SECRET|source=SECRET,target=…", value_parser = parse_content_file)]
     secrets: Vec<ContentFile>,
     /// Mount a config as a file in /, or at target=PATH. Also accepts uid, gid, mode and on-change, like --secret

@@ -3,6 +3,7 @@
 use crate::Failure;
 use crate::output::units::{format_duration, parse_duration};
 use rswarm_control::model::{ContainerSpec, HealthSpec, HealthTest, HttpProbe, Probe, Readiness};
+use rswarm_formats::short::parse_probe;
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -19,6 +20,9 @@ pub struct HealthOptions {
     /// Check health with a TCP connection to this port
     #[arg(long, value_name = "PORT", value_parser = port, group = "health_probe")]
     health_tcp: Option<u16>,
+    /// Check health with any probe, such as https=/healthz:8443,header=Host:app or grpc=9000,service=app
+    #[arg(long, value_name = "PROBE", value_parser = parse_probe, group = "health_probe")]
+    health_test: Option<Probe>,
     /// Time between checks [default: the image's, or 30s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     health_interval: Option<Duration>,
@@ -49,6 +53,9 @@ pub struct HealthOptions {
     /// Check readiness with a TCP connection to this port
     #[arg(long, value_name = "PORT", value_parser = port, group = "ready_probe")]
     ready_tcp: Option<u16>,
+    /// Check readiness with any probe, as for --health-test
+    #[arg(long, value_name = "PROBE", value_parser = parse_probe, group = "ready_probe")]
+    ready_test: Option<Probe>,
     /// Time between readiness checks [default: 2s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ready_interval: Option<Duration>,
@@ -90,7 +97,7 @@ impl HealthOptions {
             *health = HealthSpec { test: HealthTest::None, ..HealthSpec::default() };
         }
         let of_image = self.health_cmd == Some(HealthCommand(None));
-        let own = probe(self.health_cmd, self.health_http, self.health_tcp);
+        let own = probe(self.health_cmd, self.health_http, self.health_tcp).or(self.health_test);
         let times = [
             (&mut health.interval, self.health_interval),
             (&mut health.timeout, self.health_timeout),
@@ -118,7 +125,7 @@ impl HealthOptions {
         if self.no_readiness || never {
             *readiness = None;
         }
-        if let Some(probe) = probe(self.ready_cmd, self.ready_http, self.ready_tcp) {
+        if let Some(probe) = probe(self.ready_cmd, self.ready_http, self.ready_tcp).or(self.ready_test) {
             match readiness {
                 Some(readiness) => readiness.probe = probe,
                 None => *readiness = Some(Readiness::new(probe)),
@@ -173,7 +180,7 @@ pub fn write_pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Re
         writeln!(out, " Readiness:\n  Test = {probe}\n  Interval = {}", format_duration(*interval))?;
         writeln!(out, "  Timeout = {}\n  Retries = {retries}", format_duration(*timeout))?;
     }
-    Ok(())
+    super::pod_flags::write_pretty(out, &container.options)
 }
 
 #[cfg(test)]
@@ -205,7 +212,7 @@ mod tests {
             (["--health-cmd", r#"["/check", "-x"]"#], command(&["/check", "-x"])),
             (
                 ["--health-http", "/healthz:8080"],
-                Probe::Http(HttpProbe { path: "/healthz".into(), port: 8080 }),
+                Probe::Http(HttpProbe { path: "/healthz".into(), port: 8080, ..HttpProbe::default() }),
             ),
             (["--health-tcp", "5432"], Probe::Tcp(5432)),
         ] {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rswarm_shim::cgroup::{DeviceRule, IoLimit, Limits};
 use rswarm_shim::huge_pages;
-use rswarm_shim::protocol::{CONFIG_FILE, LAUNCH_FILE, LaunchOptions, SECCOMP_FILE};
+use rswarm_shim::protocol::{CONFIG_FILE, LAUNCH_FILE, LaunchOptions, ProcessOverrides, SECCOMP_FILE};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -24,12 +24,21 @@ pub struct Bundle {
 
 impl Bundle {
     pub fn read(directory: &Path) -> Result<Self> {
-        Ok(Self {
+        let mut bundle = Self {
             directory: directory.into(),
             spec: read_json(&directory.join(CONFIG_FILE))?,
             launch_options: read_json(&directory.join(LAUNCH_FILE))?,
             seccomp_filters: read_seccomp_filters(&directory.join(SECCOMP_FILE))?,
-        })
+        };
+        if let Some(path) = &bundle.launch_options.overrides {
+            let ProcessOverrides { env, args } = read_json(path)?;
+            let process = &mut bundle.spec.process;
+            process.env.retain(|line| line.split_once('=').is_none_or(|(name, _)| !env.contains_key(name)));
+            process.env.extend(env.iter().map(|(name, value)| format!("{name}={value}")));
+            process.args.truncate(process.args.len().saturating_sub(args.len()));
+            process.args.extend(args);
+        }
+        Ok(bundle)
     }
 }
 

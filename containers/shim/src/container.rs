@@ -103,6 +103,9 @@ fn exec_container(
         check(unsafe { libc::sethostname(name.as_ptr().cast(), name.len()) }, "sethostname")?;
     }
     let launch = &bundle.launch_options;
+    if launch.run_as_non_root {
+        process::User::find("/".as_ref(), &launch.user, &[])?.require_non_root()?;
+    }
     let program = ProcessLaunch {
         process: &bundle.spec.process,
         user_namespace: users,

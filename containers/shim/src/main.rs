@@ -23,6 +23,7 @@ mod reaper;
 mod rootfs;
 mod runtime;
 mod serve;
+mod subpath;
 mod sys;
 mod terminal;
 mod users;

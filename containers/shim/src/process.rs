@@ -421,6 +421,16 @@ impl User {
         Ok(user)
     }
 
+    /// Fails if the user is root.
+    pub fn require_non_root(&self) -> Result<()> {
+        if self.uid != 0 {
+            return Ok(());
+        }
+        Err(StartFailure::setup_error(
+            "the container must run as non-root, but its user is root; set another user",
+        ))
+    }
+
     /// For a user namespace that maps only root: rejects any other user, and any other group in `added`. Root's
     /// supplementary groups from the image (Alpine lists some) are dropped, since root owns all files anyway.
     fn restrict_to_root(&mut self, added: &[String]) -> Result<()> {

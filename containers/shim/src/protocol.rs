@@ -1,6 +1,7 @@
 //! The protocol between the daemon and a shim: the launch file, the records on disk, and the lines on the
 //! socket. All of it is JSON, because a daemon of one version must understand the shims of another.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -104,6 +105,24 @@ pub struct LaunchOptions {
     /// How the shim stops the container when it gets SIGTERM itself.
     #[serde(default)]
     pub stop: StopOptions,
+    /// For a bind mount's destination, the path in its source that is mounted instead.
+    #[serde(default)]
+    pub subpaths: BTreeMap<String, String>,
+    /// The start fails if `user` resolves to root.
+    #[serde(default)]
+    pub run_as_non_root: bool,
+    /// A file in memory with [`ProcessOverrides`].
+    #[serde(default)]
+    pub overrides: Option<PathBuf>,
+}
+
+/// Variables and arguments that may contain secrets, and are therefore not in the container's directory.
+#[derive(Default, Serialize, Deserialize)]
+pub struct ProcessOverrides {
+    /// Variables that extend or override the environment.
+    pub env: BTreeMap<String, String>,
+    /// Replacements for the same number of arguments at the end of the command.
+    pub args: Vec<String>,
 }
 
 /// How a container is stopped.

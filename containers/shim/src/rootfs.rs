@@ -13,6 +13,7 @@ use rswarm_shim::protocol::{PREOWNED_MOUNT_OPTION, ROOT_DIR};
 use crate::bundle::{Bundle, DeviceNode, Mount};
 use crate::overlay;
 use crate::paths::{create_path, open_if_exists};
+use crate::subpath::clone_source;
 use crate::sys::{
     self, FileSystem, MOUNT_NODEV, MOUNT_NOEXEC, MOUNT_NOSUID, MOUNT_RDONLY, RESOLVE_IN_ROOT,
     RESOLVE_NO_SYMLINKS, Result, StartFailure, c_path, c_string, check, error_message, mount_legacy,
@@ -118,7 +119,7 @@ fn clone_propagating_mounts(bundle: &Bundle) -> Result<BTreeMap<String, OwnedFd>
         let Some(source) = mount.source.as_ref().filter(|_| has("rslave") || has("rshared")) else {
             continue;
         };
-        let tree = sys::open_tree(libc::AT_FDCWD, &source.to_string_lossy(), true)?;
+        let tree = clone_source(source, bundle.launch_options.subpaths.get(&mount.destination), true)?;
         if has("rslave") {
             sys::make_slave(&tree)?;
         }
@@ -145,7 +146,9 @@ fn create_detached_mount(
             let source = bundle.directory.join(source);
             let tree = match copied {
                 Some(tree) => tree,
-                None => sys::open_tree(libc::AT_FDCWD, &source.to_string_lossy(), recursive)?,
+                None => {
+                    clone_source(&source, bundle.launch_options.subpaths.get(&mount.destination), recursive)?
+                }
             };
             let is_owned = mount.options.iter().any(|option| option == PREOWNED_MOUNT_OPTION);
             if let Some(users) = users.filter(|_| !is_owned && !source.starts_with(&bundle.directory)) {
@@ -303,7 +306,8 @@ fn make_device(root: &OwnedFd, device: &DeviceNode) -> Result<()> {
     }
 }
 
-fn attach_mount(root: &OwnedFd, source: &OwnedFd, destination: &str) -> Result<()> {
+/// Attaches a detached mount beneath `root`, and creates its mount point.
+pub fn attach_mount(root: &OwnedFd, source: &OwnedFd, destination: &str) -> Result<()> {
     let target = create_path(root, destination, is_directory(source)?).map_err(|error| {
         StartFailure::setup_error(format!("mount {destination}: {}", error_message(&error)))
     })?;

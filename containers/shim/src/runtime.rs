@@ -3,9 +3,10 @@
 
 use std::ffi::CString;
 use std::fs;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::mem;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::ptr;
@@ -234,13 +235,28 @@ impl<'a> OciRuntime<'a> {
 
     fn write_spec(&self, root: &Path) -> Result<()> {
         let ours = self.bundle.directory.join(CONFIG_FILE);
-        let spec: Value = fs::read(&ours)
+        let mut spec: Value = fs::read(&ours)
             .map_err(|error| StartFailure::from_io(format_args!("read {}", ours.display()), &error))
             .and_then(|bytes| {
                 serde_json::from_slice(&bytes)
                     .map_err(|error| StartFailure::setup_error(format!("{}: {error}", ours.display())))
             })?;
         let launch = &self.bundle.launch_options;
+        if launch.run_as_non_root {
+            User::find(root, &launch.user, &[])?.require_non_root()?;
+        }
+        spec["process"]["env"] = self.bundle.spec.process.env.clone().into();
+        spec["process"]["args"] = self.bundle.spec.process.args.clone().into();
+        // A runtime would follow symbolic links, so it gets mounts of the subpaths, in its private mount namespace.
+        for (index, mount) in self.bundle.spec.mounts.iter().enumerate() {
+            let subpath =
+                launch.subpaths.get(&mount.destination).filter(|_| mount.kind.as_deref() == Some("bind"));
+            let (Some(source), Some(_)) = (&mount.source, subpath) else { continue };
+            let (tree, name) =
+                (crate::subpath::clone_source(source, subpath, true)?, format!("subpath-{index}"));
+            rootfs::attach_mount(&sys::open(&self.state_dir, libc::O_PATH)?, &tree, &name)?;
+            spec["mounts"][index]["source"] = self.state_dir.join(name).to_string_lossy().into();
+        }
         let adjustment = fs::read_to_string("/proc/self/oom_score_adj").unwrap_or_default();
         let facts = HostFacts {
             root,
@@ -252,7 +268,9 @@ impl<'a> OciRuntime<'a> {
         };
         let path = self.state_dir.join(CONFIG_FILE);
         let bytes = serde_json::to_vec(&oci::adapt_spec(spec, &facts)).unwrap_or_default();
-        fs::write(&path, bytes)
+        // The variables may contain secrets.
+        let file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+        file.and_then(|mut file| file.write_all(&bytes))
             .map_err(|error| StartFailure::from_io(format_args!("write {}", path.display()), &error))
     }
 }

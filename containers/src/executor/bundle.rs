@@ -21,11 +21,13 @@ use serde_json::{Value, json};
 use super::entry::ContainerMeta;
 use super::host_network;
 use super::memory_files::MemoryFiles;
+use super::mount_sources;
 use super::request::{ContainerRequest, IoLimit, Mount, device_numbers};
 use super::seccomp;
 
 /// The size of a container's terminal until a client sets another.
 const DEFAULT_TERMINAL_SIZE: WindowSize = WindowSize { rows: 24, columns: 80 };
+pub(super) const DEFAULT_SHM_BYTES: u64 = 64 << 20;
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The default capabilities of a container, the same as Docker's. A smaller set would break `ping`, because the kernel
@@ -111,6 +113,8 @@ pub(super) fn write(
         fs::create_dir(directory.join(name))?;
     }
     record::preallocate(directory)?;
+    mount_sources::create_empty_sources(directory, request)?;
+    mount_sources::apply_fs_group(directory, request)?;
     let hostname = hostname(request);
     fs::write(directory.join("hostname"), format!("{hostname}\n"))?;
     let (mut hosts, mut resolv_conf) = (render_hosts(request, hostname), render_resolv_conf(request));
@@ -128,6 +132,7 @@ pub(super) fn write(
     }
     let spec: Spec = serde_json::from_value(build_oci_spec(request, home, meta, memory_files))?;
     fs::write(directory.join(CONFIG_FILE), serde_json::to_vec(&spec)?)?;
+    let overrides = request.memory_files.iter().position(|file| file.has_overrides());
     let launch = LaunchOptions {
         id: request.id.clone(),
         lower: request.lower_dirs.clone(),
@@ -147,6 +152,9 @@ pub(super) fn write(
         lease_ms: request.lease_duration.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
         runtime: meta.runtime.clone(),
         stop: StopOptions { signal: request.stop_signal, grace: request.stop_grace },
+        subpaths: request.options.subpaths.clone(),
+        run_as_non_root: request.options.run_as_non_root,
+        overrides: overrides.map(|number| memory_files.host_path(&request.id, number)),
     };
     fs::write(directory.join(LAUNCH_FILE), serde_json::to_vec(&launch)?)
 }
@@ -201,7 +209,8 @@ fn build_oci_spec(
     let mut namespaces = vec![json!({"type": "mount"}), json!({"type": "uts"})];
     let RuntimeOptions { privileged, host_pid, host_ipc, .. } = request.options;
     namespaces.extend((!host_pid).then(|| json!({"type": "pid"})));
-    namespaces.extend((!host_ipc).then(|| json!({"type": "ipc"})));
+    let ipc = meta.shared_sandbox().map(|sandbox| sandbox.ipc_path());
+    namespaces.extend((!host_ipc).then(|| json!({"type": "ipc", "path": ipc})));
     // A container without this entry stays in the daemon's network namespace.
     if !request.options.host_network {
         namespaces.push(match &request.netns {
@@ -254,7 +263,7 @@ fn build_oci_spec(
             "apparmorProfile": Some(&request.options.apparmor).filter(|name| !name.is_empty()),
             "oomScoreAdj": request.options.oom_score_adj,
         },
-        "mounts": oci_mounts(request, home, bound, memory_files),
+        "mounts": oci_mounts(request, home, meta, bound, memory_files),
         "hooks": oci_hooks(request),
         "annotations": request.annotations,
         "linux": {
@@ -401,7 +410,7 @@ fn process_env(request: &ContainerRequest) -> Vec<String> {
     env
 }
 
-fn oci_resources(request: &ContainerRequest) -> Value {
+pub(super) fn oci_resources(request: &ContainerRequest) -> Value {
     let limits = &request.limits;
     let allow = |major: i64, minor: Option<i64>| match minor {
         Some(minor) => json!({"allow": true, "type": "c", "major": major, "minor": minor, "access": "rwm"}),
@@ -463,6 +472,7 @@ fn oci_resources(request: &ContainerRequest) -> Value {
 fn oci_mounts(
     request: &ContainerRequest,
     home: &Path,
+    meta: &ContainerMeta,
     devices_bound: bool,
     memory_files: &MemoryFiles,
 ) -> Vec<Value> {
@@ -470,7 +480,7 @@ fn oci_mounts(
     let bind = |target: &str, source: PathBuf, options: &[&str]| json!({"destination": target, "type": "bind", "source": source, "options": options});
     let hardened = ["nosuid", "noexec", "nodev"];
     let with = |more: &[&'static str]| [&hardened[..], more].concat();
-    let shm = format!("size={}", request.options.shm_bytes.unwrap_or(64 << 20));
+    let shm = format!("size={}", request.options.shm_bytes.unwrap_or(DEFAULT_SHM_BYTES));
     let RuntimeOptions { privileged, host_ipc, .. } = request.options;
     let system = with(if privileged { &["rw"] } else { &["ro"] });
     let mut mounts = vec![
@@ -481,9 +491,12 @@ fn oci_mounts(
             "devpts",
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"],
         ),
-        match host_ipc {
-            true => bind("/dev/shm", "/dev/shm".into(), &with(&["rbind"])),
-            false => file_system("/dev/shm", "tmpfs", &[&hardened[..], &["mode=1777", &shm]].concat()),
+        match (host_ipc, meta.shared_sandbox()) {
+            (false, Some(sandbox)) => bind("/dev/shm", sandbox.shm_path(), &with(&["bind"])),
+            (true, _) => bind("/dev/shm", "/dev/shm".into(), &with(&["rbind"])),
+            (false, None) => {
+                file_system("/dev/shm", "tmpfs", &[&hardened[..], &["mode=1777", &shm]].concat())
+            }
         },
         file_system("/dev/mqueue", "mqueue", &hardened),
         file_system("/sys", "sysfs", &system),
@@ -500,8 +513,20 @@ fn oci_mounts(
     for device in request.options.devices.iter().filter(|_| devices_bound) {
         mounts.push(bind(&device.target, (&device.source).into(), &["bind", "nosuid", "noexec"]));
     }
-    for mount in &request.mounts {
+    for (index, mount) in request.mounts.iter().enumerate() {
         mounts.push(match mount {
+            Mount::Empty { target } => {
+                bind(target, home.join(mount_sources::empty_source_name(index)), &with(&["bind", "ro"]))
+            }
+            Mount::Scratch(mount) => {
+                let Some(sandbox) = &meta.sandbox else { continue };
+                let source = sandbox.scratch_path(&mount.name, mount.in_memory);
+                bind(
+                    &mount.target,
+                    source,
+                    &["bind", "nosuid", "nodev", if mount.read_only { "ro" } else { "rw" }],
+                )
+            }
             Mount::Bind { source, target, readonly } => {
                 let access = if *readonly { "ro" } else { "rw" };
                 let propagation = request.propagation.get(target).copied().unwrap_or_default().name();
@@ -522,7 +547,7 @@ fn oci_mounts(
     }
     let owned = (request.options.userns == Userns::Auto).then_some(PREOWNED_MOUNT_OPTION);
     let options: Vec<&str> = ["bind", "nosuid", "nodev", "ro"].into_iter().chain(owned).collect();
-    for (number, file) in request.memory_files.iter().enumerate() {
+    for (number, file) in request.memory_files.iter().enumerate().filter(|(_, file)| !file.has_overrides()) {
         mounts.push(bind(&file.target, memory_files.host_path(&request.id, number), &options));
     }
     for target in &request.api_socket_paths {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -20,6 +20,9 @@ use tokio::time::timeout;
 
 use super::eviction::EVICTED_FILE;
 use super::leftovers::DeletionPath;
+use super::lifecycle_hooks::{PreStopRun, StoredHook};
+use super::restart::FINISHED_FILE;
+use super::sandbox::Sandbox;
 use super::shim::{self, ShimClient};
 use super::usage::StatFiles;
 use super::{Config, Container, Error, KILL_TIMEOUT, Result, State};
@@ -47,6 +50,12 @@ pub(super) struct ContainerEntry {
     pub(super) stat_files: StatFiles,
     /// Whether the container is stopped because the machine shuts down.
     pub(super) stopped_by_shutdown: AtomicBool,
+    /// Shared with the entries of the container's other runs.
+    pub(super) is_restartable: Arc<AtomicBool>,
+    pub(super) pre_stop_run: OnceLock<PreStopRun>,
+    /// The CPU time of earlier runs, and the latest sample of this run.
+    pub(super) earlier_cpu_ns: u64,
+    pub(super) sampled_cpu_ns: AtomicU64,
 }
 
 /// The parts of a request that the executor needs after the container has been created.
@@ -63,13 +72,33 @@ pub(super) struct ContainerMeta {
     /// The external OCI runtime that creates the container, if any.
     #[serde(default)]
     pub(super) runtime: Option<PathBuf>,
+    #[serde(default)]
+    pub(super) sandbox: Option<Box<Sandbox>>,
+    #[serde(default)]
+    pub(super) layer_bytes: Option<u64>,
+    #[serde(default)]
+    pub(super) post_start: Vec<StoredHook>,
+    #[serde(default)]
+    pub(super) pre_stop: Vec<StoredHook>,
+}
+
+impl ContainerMeta {
+    /// The sandbox that the container's request named.
+    pub(super) fn shared_sandbox(&self) -> Option<&Sandbox> {
+        self.sandbox.as_deref().filter(|sandbox| sandbox.is_shared)
+    }
 }
 
 impl ContainerEntry {
     pub(super) fn new(config: &Config, id: &str, meta: ContainerMeta, state: State) -> Self {
         let directory = containers(&config.root_dir).join(id);
+        let is_restartable = meta.shared_sandbox().is_some() && !directory.join(FINISHED_FILE).exists();
         Self {
             id: id.into(),
+            is_restartable: Arc::new(is_restartable.into()),
+            pre_stop_run: OnceLock::new(),
+            earlier_cpu_ns: 0,
+            sampled_cpu_ns: AtomicU64::new(0),
             stopped_by_shutdown: directory.join(EVICTED_FILE).exists().into(),
             directory,
             run_directory: config.run_dir.join(id),
@@ -85,6 +114,20 @@ impl ContainerEntry {
 
     pub(super) fn state(&self) -> State {
         self.state.borrow().clone()
+    }
+
+    /// Whether the container is not running and never will be.
+    pub(super) fn is_finished(&self) -> bool {
+        let is_restartable = self.is_restartable.load(Ordering::SeqCst);
+        match self.state() {
+            State::Running(_) => false,
+            State::Created => !is_restartable && self.meta.shared_sandbox().is_some(),
+            State::Exited(_) => !is_restartable,
+        }
+    }
+
+    pub(super) fn total_cpu_ns(&self) -> u64 {
+        self.earlier_cpu_ns + self.sampled_cpu_ns.load(Ordering::Relaxed)
     }
 
     pub(super) fn snapshot(&self) -> Container {

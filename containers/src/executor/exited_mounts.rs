@@ -7,6 +7,7 @@ use rswarm_shim::protocol::{CONFIG_FILE, LAUNCH_FILE, LaunchOptions};
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -54,7 +55,8 @@ pub(super) fn is_mounted_read_only(directory: &Path, source: &Path) -> bool {
 /// The root of a container with its bind mounts inside. It is not visible in any other mount namespace.
 /// Sources that no longer exist are left out.
 pub(super) fn open_root_with_mounts(directory: &Path) -> io::Result<OwnedFd> {
-    let LaunchOptions { upper, lower, .. } = serde_json::from_slice(&fs::read(directory.join(LAUNCH_FILE))?)?;
+    let LaunchOptions { upper, lower, subpaths, .. } =
+        serde_json::from_slice(&fs::read(directory.join(LAUNCH_FILE))?)?;
     let root = layer_tree::open(&[vec![upper], lower].concat(), &directory.join("shown"))?;
     let bound = read_bind_mounts(directory)?;
     if bound.is_empty() {
@@ -62,13 +64,18 @@ pub(super) fn open_root_with_mounts(directory: &Path) -> io::Result<OwnedFd> {
     }
     // Stacking mounts requires a mount namespace. Use a temporary thread's, which is destroyed when the thread exits.
     std::thread::scope(|scope| {
-        let thread =
-            std::thread::Builder::new().spawn_scoped(scope, || assemble_mounts(&root, directory, &bound))?;
+        let thread = std::thread::Builder::new()
+            .spawn_scoped(scope, || assemble_mounts(&root, directory, &bound, &subpaths))?;
         thread.join().map_err(|_| io::Error::other("a thread panicked"))?
     })
 }
 
-fn assemble_mounts(root: &OwnedFd, path: &Path, bound: &[BindMount]) -> io::Result<OwnedFd> {
+fn assemble_mounts(
+    root: &OwnedFd,
+    path: &Path,
+    bound: &[BindMount],
+    subpaths: &BTreeMap<String, String>,
+) -> io::Result<OwnedFd> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let none = None::<&str>;
     nix::mount::mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
@@ -77,7 +84,20 @@ fn assemble_mounts(root: &OwnedFd, path: &Path, bound: &[BindMount]) -> io::Resu
     let onto = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
     // Open the sources before the mount below covers the container's directory.
     let here = rustix::fs::CWD;
-    let trees: Vec<_> = bound.iter().map(|bound| open_tree(here, &bound.source, clone)).collect();
+    let clone_source = |bound: &BindMount| {
+        let Some(subpath) = bound.target.to_str().and_then(|target| subpaths.get(target)) else {
+            return open_tree(here, &bound.source, clone);
+        };
+        let (flags, how) =
+            (OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS);
+        let source = rustix::fs::open(&bound.source, flags, Mode::empty())?;
+        open_tree(
+            openat2(source, subpath, flags, Mode::empty(), how)?,
+            "",
+            clone | OpenTreeFlags::AT_EMPTY_PATH,
+        )
+    };
+    let trees: Vec<_> = bound.iter().map(clone_source).collect();
     move_mount(root, "", here, path, onto)?;
     for (bound, tree) in bound.iter().zip(trees) {
         let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;

@@ -8,6 +8,7 @@ use super::freeze::{FreezeLocks, thaw_if_marked};
 use super::leftovers::TrashDirectory;
 use super::memory_files::MemoryFiles;
 use super::runtime::OciRuntime;
+use super::sandbox::Sandbox;
 use super::shim::{ShimBinary, ShimClient};
 use super::{
     Config, ContainerRequest, EVENTS_MAX, Error, Event, Executor, ExitRecord, Inner, KILL_TIMEOUT, META_FILE,
@@ -105,6 +106,7 @@ impl Executor {
         let executor = Self { inner: Arc::new(inner) };
         executor.inner.trash.open().await.map_err(io_error("cannot clean up removed containers"))?;
         executor.adopt_containers().await?;
+        executor.delete_unused_sandboxes().await;
         Ok(executor)
     }
 
@@ -124,8 +126,14 @@ impl Executor {
             is_new
         };
         let changed = entry.stat_files.close(|| entry.state.send_if_modified(end));
-        if changed {
+        if changed && entry.is_finished() {
             self.inner.memory_files.remove(&entry.id);
+            if let Some(sandbox) = entry.meta.sandbox.clone() {
+                let executor = self.clone();
+                tokio::spawn(async move { executor.delete_sandbox_if_unused(&sandbox.id).await });
+            }
+        }
+        if changed {
             self.emit_event(event);
         }
     }
@@ -145,11 +153,13 @@ impl Executor {
         match entry.state() {
             State::Running(running) => return Ok(running),
             State::Exited(_) => return Err(Error::Ended(id.into())),
+            State::Created if entry.is_finished() => return Err(Error::Ended(id.into())),
             State::Created => {}
         }
         let launch = {
             let (executor, entry) = (self.clone(), entry.clone());
             move || {
+                executor.set_up_sandbox(&entry)?;
                 fs::create_dir_all(&entry.run_directory)?;
                 executor.inner.shim_binary.launch(&entry.directory, &entry.run_directory)
             }
@@ -218,6 +228,10 @@ impl Executor {
             log: request.log_options.driver,
             users: self.allocate_id_range(request)?,
             runtime: inner.runtime.as_ref().map(|runtime| runtime.path.clone()),
+            sandbox: Sandbox::for_request(&inner.config, request),
+            layer_bytes: request.layer_bytes,
+            post_start: request.options.post_start.iter().map(Into::into).collect(),
+            pre_stop: request.options.pre_stop.iter().map(Into::into).collect(),
         };
         let apparmor = inner.apparmor.select_profile(&request.options.apparmor);
         let apparmor = apparmor.map_err(|reason| Error::Invalid { id: request.id.clone(), reason })?;
@@ -255,6 +269,10 @@ impl Executor {
         if in_user_namespace() {
             return rejected("cannot create a user namespace: this node already runs in one");
         }
+        let mut members = request.sandbox.iter().flat_map(|sandbox| self.sandbox_members(sandbox));
+        if let Some(ids) = members.find_map(|entry| entry.meta.users) {
+            return Ok(Some(ids));
+        }
         let entries = self.lock_entries();
         let taken = entries.values().filter_map(|entry| entry.meta.users);
         match self.inner.config.user_ids.find_free_range(taken) {
@@ -289,7 +307,7 @@ impl Executor {
             self.lock_entries().insert(id.into(), entry);
         }
         // Containers may have exited while no daemon was running.
-        let needs = |id: &str| self.entry(id).is_ok_and(|entry| !matches!(entry.state(), State::Exited(_)));
+        let needs = |id: &str| self.entry(id).is_ok_and(|entry| !entry.is_finished());
         let outcome = self.inner.memory_files.retain(needs);
         outcome.map_err(io_error("cannot remove the secrets and configs of former containers"))
     }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::fs::{File, Metadata};
-use std::io::{self, BufRead, BufReader, Seek, SeekFrom};
+use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,6 @@ use std::thread;
 
 use flate2::bufread::GzDecoder;
 use rswarm_shim::protocol::{COMPRESSED_SUFFIX, LOG_FILE};
-use rswarm_shim::record;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::inotify;
 use tokio::sync::mpsc;
@@ -89,13 +88,22 @@ impl LogReceiver {
     }
 }
 
+/// Adds a line of rswarm's own to a container's log. Like the container's output, it is lost if the disk is full.
+pub(super) fn append_warning(directory: &Path, text: &str) {
+    let now = jiff::Timestamp::now();
+    let line = format!("{now:.9} stderr F rswarm: {}\n", text.replace(char::is_control, " "));
+    let file = File::options().create(true).append(true).open(directory.join(LOG_FILE));
+    let _ = file.and_then(|mut file| file.write_all(line.as_bytes()));
+}
+
 /// Starts reading in a new thread, which exits at the end of the log or when the receiver is dropped.
-pub(super) fn open(directory: &Path, query: LogQuery) -> io::Result<LogReceiver> {
+/// A followed log is complete once the file `end_marker` exists.
+pub(super) fn open_until(directory: &Path, end_marker: &str, query: LogQuery) -> io::Result<LogReceiver> {
     let watch = if query.follow { Some(watch(directory)?) } else { None };
     let (sender, receiver) = mpsc::channel(READ_AHEAD_MAX);
     let reader = LogReader {
         path: directory.join(LOG_FILE),
-        exit_record_path: directory.join(record::EXIT_FILE),
+        end_marker_path: directory.join(end_marker),
         query,
         sender,
     };
@@ -116,7 +124,7 @@ fn watch(directory: &Path) -> io::Result<OwnedFd> {
 
 struct LogReader {
     path: PathBuf,
-    exit_record_path: PathBuf,
+    end_marker_path: PathBuf,
     query: LogQuery,
     sender: mpsc::Sender<LogEntry>,
 }
@@ -127,7 +135,7 @@ struct ReceiverClosed;
 impl LogReader {
     fn run(self, watch: Option<OwnedFd>) -> io::Result<()> {
         // If the container exited before the files are read, nothing will be added to them.
-        let mut ended = self.exit_record_path.exists();
+        let mut ended = self.end_marker_path.exists();
         let mut current = None;
         let mut waiting = VecDeque::new();
         let mut lines = 0;
@@ -164,7 +172,7 @@ impl LogReader {
                 return Ok(());
             }
             // The exit record is written after the last line, so a read that follows it is complete.
-            ended = self.exit_record_path.exists() || !self.path.parent().is_some_and(Path::exists);
+            ended = self.end_marker_path.exists() || !self.path.parent().is_some_and(Path::exists);
             if !ended {
                 self.wait_for_change(&watch)?;
             }
@@ -370,9 +378,13 @@ fn parse(line: &[u8]) -> Option<LogEntry> {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::io::Write;
 
     use super::*;
+    use rswarm_shim::record;
+
+    fn open(directory: &Path, query: LogQuery) -> io::Result<LogReceiver> {
+        open_until(directory, record::EXIT_FILE, query)
+    }
 
     fn line(index: usize) -> String {
         let stream = if index.is_multiple_of(2) { "stdout" } else { "stderr" };

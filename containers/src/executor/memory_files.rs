@@ -12,7 +12,7 @@ use crate::memory::{FileOwnership, MemoryDirectory};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use rswarm_control::model::RedactedBytes;
-use rswarm_shim::protocol::{Request, RunningRecord, start_ticks};
+use rswarm_shim::protocol::{ProcessOverrides, Request, RunningRecord, start_ticks};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fstat, openat2};
 use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, open_tree, unmount};
@@ -45,6 +45,21 @@ pub struct MemoryFile {
     pub bytes: RedactedBytes,
     /// The signal that notifies the container's main process of a [change](Executor::change_files).
     pub signal: Option<i32>,
+}
+
+impl MemoryFile {
+    /// No path can be this target.
+    const OVERRIDES_TARGET: &str = "\0overrides";
+
+    /// A file that is not mounted, from which the container's process gets variables and arguments when it starts.
+    pub fn with_overrides(overrides: &ProcessOverrides) -> Self {
+        let bytes = RedactedBytes(serde_json::to_vec(overrides).expect("strings can be serialized").into());
+        Self { target: Self::OVERRIDES_TARGET.into(), mode: 0o600, bytes, ..Self::default() }
+    }
+
+    pub(super) fn has_overrides(&self) -> bool {
+        self.target == Self::OVERRIDES_TARGET
+    }
 }
 
 pub(super) struct MemoryFiles(MemoryDirectory);
@@ -121,7 +136,7 @@ impl MemoryFiles {
             self.set_aside(&new)?;
             self.put(&new, file, ids)?;
             changed.push(number);
-            mounts.push((self.0.path(new), file.target.as_str()));
+            mounts.extend((!file.has_overrides()).then(|| (self.0.path(new), file.target.as_str())));
         }
         if let Some(running) = running.filter(|_| !mounts.is_empty())
             && mount_into_container(running, self.0.directory(), &mounts)?
@@ -212,7 +227,9 @@ impl Executor {
             let done: Result<()> = done.await;
             if matches!(entry.state(), State::Exited(_)) {
                 // The container's files were removed when it exited, but this update may have written some since.
-                executor.inner.memory_files.remove(&entry.id);
+                if entry.is_finished() {
+                    executor.inner.memory_files.remove(&entry.id);
+                }
                 return Ok(());
             }
             done
@@ -237,7 +254,7 @@ impl Executor {
                 run_blocking(move || inner.memory_files.listen(&container, &targets, running.as_ref())).await;
             let listener =
                 listener.map_err(io_error(format!("cannot create the socket in container {}", entry.id)))?;
-            if matches!(entry.state(), State::Exited(_)) {
+            if entry.is_finished() {
                 executor.inner.memory_files.remove(&entry.id);
             }
             Ok(listener)

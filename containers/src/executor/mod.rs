@@ -17,13 +17,18 @@ mod host_network;
 mod layers;
 mod leftovers;
 mod lifecycle;
+mod lifecycle_hooks;
 mod logs;
 mod memory_files;
+mod mount_sources;
 mod observation;
 mod probe;
+mod probe_protocols;
 mod quota;
 mod request;
+mod restart;
 mod runtime;
+mod sandbox;
 mod shim;
 mod usage;
 mod users;
@@ -44,6 +49,7 @@ pub use freeze::{Freeze, VolumeWriters};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 pub use layers::ContainerLayers;
 use leftovers::TrashDirectory;
+pub use lifecycle_hooks::Stage;
 pub use logs::{LogEntry, LogQuery, LogReceiver, LogStream};
 pub use memory_files::MemoryFile;
 use memory_files::MemoryFiles;
@@ -54,7 +60,9 @@ pub use request::{ContainerRequest, Hook, IoLimit, Limits, LogDriver, LogOptions
 use rswarm_control::model::Userns;
 use rswarm_shim::cgroup::{Cgroup, CgroupLayout, MissingController};
 pub use rswarm_shim::cgroup::{Pressure, Usage};
-pub use rswarm_shim::protocol::{ExecOptions, ExitReason, ExitRecord, RunningRecord, WindowSize};
+pub use rswarm_shim::protocol::{
+    ExecOptions, ExitReason, ExitRecord, ProcessOverrides, RunningRecord, WindowSize,
+};
 use rswarm_shim::protocol::{Reply, Request};
 use rswarm_system::seccomp;
 use runtime::OciRuntime;
@@ -338,13 +346,17 @@ impl Executor {
     /// Sends a container its stop signal, and kills it after `grace`. Returns `None` if it was never started.
     ///
     /// A later call can shorten the wait. It does not resend the signal, because many applications skip their cleanup
-    /// on a second signal. `grace` is measured from the first signal.
+    /// on a second signal. `grace` is measured from the first signal, or from the start of the pre-stop hooks.
     pub async fn stop(&self, id: &str, grace: Duration) -> Result<Option<ExitRecord>> {
         let entry = self.entry(id)?;
         match entry.state() {
             State::Created => return Ok(None),
             State::Exited(exit) => return Ok(Some(exit)),
             State::Running(_) => {}
+        }
+        let grace = self.await_pre_stop(&entry, grace).await;
+        if let State::Exited(exit) = entry.state() {
+            return Ok(Some(exit));
         }
         let signal = entry.meta.stop_signal;
         if entry.stop_signal_sent.get().is_none() && entry.call(&Request::Kill { signal }).await.is_ok() {
@@ -377,7 +389,17 @@ impl Executor {
             return Ok(());
         };
         let executor = self.clone();
-        run_to_completion(async move { executor.remove_entry(&entry).await }).await
+        run_to_completion(async move {
+            let Some(sandbox) = &entry.meta.sandbox else { return executor.remove_entry(&entry).await };
+            // A reset replaces the entry.
+            let _creation = executor.inner.creation_lock(&entry.id).lock().await;
+            if let Ok(entry) = executor.entry(&entry.id) {
+                executor.remove_entry(&entry).await?;
+            }
+            executor.delete_sandbox_if_unused(&sandbox.id).await;
+            Ok(())
+        })
+        .await
     }
 
     /// Waits until a container has exited.
@@ -417,10 +439,22 @@ impl Executor {
             return Err(Error::Invalid { id: id.into(), reason });
         }
         let limits = limits.without_unsupported(&self.inner.missing_controllers);
-        let entry = self.running_entry(id)?;
+        let entry = self.entry(id)?;
+        let is_restartable = entry.meta.shared_sandbox().is_some();
+        if !is_restartable {
+            self.running_entry(id)?;
+        }
         let guard = entry.update_lock.clone().lock_owned().await;
         run_to_completion(async move {
             let _guard = guard;
+            if is_restartable {
+                let (directory, limits) = (entry.directory.clone(), limits.clone());
+                let saved = run_blocking(move || restart::save_limits(&directory, limits)).await;
+                saved.map_err(io_error(format!("cannot save the limits of container {}", entry.id)))?;
+                if !matches!(entry.state(), State::Running(_)) {
+                    return Ok(());
+                }
+            }
             entry.call(&Request::Update(limits)).await.map(drop)
         })
         .await
@@ -460,7 +494,9 @@ impl Executor {
                 return Err(Error::Unreadable { id: id.into(), message });
             }
         }
-        logs::open(&entry.directory, query)
+        let end_marker =
+            entry.meta.shared_sandbox().map_or(rswarm_shim::record::EXIT_FILE, |_| restart::FINISHED_FILE);
+        logs::open_until(&entry.directory, end_marker, query)
             .map_err(io_error(format!("cannot read the log of container {id}")))
     }
 

@@ -1,4 +1,4 @@
-//! Health checks (exec, HTTP and TCP probes), and the hooks of backups.
+//! Health checks (exec, HTTP, gRPC and TCP probes), and the hooks of backups.
 
 use std::fs::File;
 use std::io;
@@ -8,12 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::TokioIo;
-use rswarm_shim::protocol::{ExecOptions, RunningRecord};
-use tokio::io::AsyncReadExt;
+use rswarm_control::model;
+use rswarm_shim::protocol::ExecOptions;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::unix::pipe;
 use tokio::time::timeout;
 
-use super::{ExecExit, Executor, dial};
+use super::{ExecExit, Executor, dial, probe_protocols};
 
 /// How much of a probe's output is kept, in bytes.
 const OUTPUT_MAX: usize = 4096;
@@ -25,7 +26,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A way to check whether a container is healthy.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Probe {
     /// Healthy if this command, run in the container as the container's user, exits with 0.
     Exec {
@@ -38,12 +39,37 @@ pub enum Probe {
         port: u16,
         /// The path, beginning with `/`; may have a query.
         path: String,
+        /// Whether to use HTTPS, without verifying the certificate.
+        tls: bool,
+        /// Request headers, as `Name: value`.
+        headers: Vec<String>,
+    },
+    /// Healthy if the gRPC health checking protocol reports `SERVING`.
+    Grpc {
+        /// The port on the container's loopback device.
+        port: u16,
+        /// The service; empty for the whole server.
+        service: String,
     },
     /// Healthy if the container accepts a connection.
     Tcp {
         /// The port on the container's loopback device.
         port: u16,
     },
+}
+
+impl From<&model::Probe> for Probe {
+    fn from(probe: &model::Probe) -> Self {
+        match probe.clone() {
+            model::Probe::Command(args) => Self::Exec { args },
+            model::Probe::Shell(line) => Self::Exec { args: vec!["/bin/sh".into(), "-c".into(), line] },
+            model::Probe::Http(model::HttpProbe { path, port, tls, headers }) => {
+                Self::Http { port, path, tls, headers }
+            }
+            model::Probe::Grpc(model::GrpcProbe { port, service }) => Self::Grpc { port, service },
+            model::Probe::Tcp(port) => Self::Tcp { port },
+        }
+    }
 }
 
 /// The result of a probe.
@@ -61,12 +87,33 @@ impl Executor {
     pub async fn probe(&self, id: &str, probe: &Probe, limit: Duration) -> ProbeOutcome {
         let found = match probe {
             Probe::Exec { args } => self.probe_by_exec(id, args, limit).await,
-            Probe::Http { port, path } => {
-                let check = async { probe_http(&self.probe_target(id)?, *port, path).await };
+            Probe::Grpc { port, service } => {
+                let check = Box::pin(async {
+                    let checked =
+                        probe_protocols::check_grpc(self.dial_probe(id, *port).await?, *port, service).await;
+                    checked
+                        .map(|()| "SERVING".to_owned())
+                        .map_err(|error| format!("gRPC check of port {port}: {error}"))
+                });
+                timeout(limit, check).await.unwrap_or_else(|_| Err(timeout_message(limit)))
+            }
+            Probe::Http { port, path, tls, headers } => {
+                let check = Box::pin(async {
+                    let stream = self.dial_probe(id, *port).await?;
+                    if !tls {
+                        return probe_http(stream, *port, path, headers).await;
+                    }
+                    let stream = probe_protocols::start_tls(stream).await;
+                    let stream =
+                        stream.map_err(|error| format!("TLS handshake on port {port} failed: {error}"))?;
+                    probe_http(stream, *port, path, headers).await
+                });
                 timeout(limit, check).await.unwrap_or_else(|_| Err(timeout_message(limit)))
             }
             Probe::Tcp { port } => {
-                let check = async { probe_tcp(&self.probe_target(id)?, *port).await };
+                let check = async {
+                    self.dial_probe(id, *port).await.map(|_| format!("port {port} accepts connections"))
+                };
                 timeout(limit, check).await.unwrap_or_else(|_| Err(timeout_message(limit)))
             }
         };
@@ -84,9 +131,18 @@ impl Executor {
     /// # Errors
     /// What went wrong, such as `exited with code 1`, and the end of the command's output.
     pub async fn run_hook(&self, id: &str, args: &[String], limit: Duration) -> Result<(), String> {
+        self.exec_hook(
+            id,
+            ExecOptions { args: args.to_vec(), contained: true, ..ExecOptions::default() },
+            limit,
+        )
+        .await
+    }
+
+    pub(super) async fn exec_hook(&self, id: &str, exec: ExecOptions, limit: Duration) -> Result<(), String> {
         let (mut reader, stdio) = output_pipe().map_err(|error| format!("failed: {error}"))?;
         let timeout_ms = u64::try_from(limit.as_millis()).ok();
-        let exec = ExecOptions { args: args.to_vec(), timeout_ms, contained: true, ..ExecOptions::default() };
+        let exec = ExecOptions { timeout_ms, ..exec };
         let entry = self.entry(id).map_err(|error| format!("failed: {error}"))?;
         let delay = self.delay_freezes(&entry).await;
         let run = timeout(limit.saturating_add(KILL_TIMEOUT), async {
@@ -108,8 +164,9 @@ impl Executor {
         }
     }
 
-    fn probe_target(&self, id: &str) -> Result<RunningRecord, String> {
-        self.main_process(id).map_err(|error| error.to_string())
+    async fn dial_probe(&self, id: &str, port: u16) -> Result<tokio::net::TcpStream, String> {
+        let running = self.main_process(id).map_err(|error| error.to_string())?;
+        dial::connect(&running, port).await.map_err(|error| format!("cannot connect to port {port}: {error}"))
     }
 
     async fn probe_by_exec(&self, id: &str, args: &[String], limit: Duration) -> Result<String, String> {
@@ -180,24 +237,30 @@ async fn read_tail(reader: &mut pipe::Receiver, output: &mut Vec<u8>) {
     }
 }
 
-async fn probe_tcp(running: &RunningRecord, port: u16) -> Result<String, String> {
-    let connected = dial::connect(running, port).await;
-    connected.map(|_| format!("port {port} accepts connections")).map_err(|error| connect_error(port, &error))
-}
-
-fn connect_error(port: u16, error: &io::Error) -> String {
-    format!("cannot connect to port {port}: {error}")
-}
-
-async fn probe_http(running: &RunningRecord, port: u16, path: &str) -> Result<String, String> {
-    let stream = dial::connect(running, port).await.map_err(|error| connect_error(port, &error))?;
+async fn probe_http(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    port: u16,
+    path: &str,
+    headers: &[String],
+) -> Result<String, String> {
     let failed = |error: hyper::Error| format!("HTTP request to port {port} failed: {error}");
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
-    let request = http::Request::get(path)
-        .header(http::header::HOST, format!("localhost:{port}"))
-        .header(http::header::USER_AGENT, concat!("rswarm/", env!("CARGO_PKG_VERSION")))
-        .header(http::header::CONNECTION, "close")
+    let host = format!("localhost:{port}");
+    let defaults = [
+        ("host", &*host),
+        ("user-agent", concat!("rswarm/", env!("CARGO_PKG_VERSION"))),
+        ("connection", "close"),
+    ];
+    let mut headers: Vec<_> = headers.iter().filter_map(|header| header.split_once(':')).collect();
+    for default in defaults {
+        if !headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(default.0)) {
+            headers.push(default);
+        }
+    }
+    let request = headers
+        .into_iter()
+        .fold(http::Request::get(path), |request, (name, value)| request.header(name, value.trim()))
         .body(Empty::<Bytes>::new())
         .map_err(|error| format!("invalid request path {path:?}: {error}"))?;
     let check = async {

@@ -11,7 +11,7 @@ pub use rswarm_shim::protocol::{LogDriver, LogOptions};
 use rswarm_shim::protocol::JOURNAL_SOCKET;
 
 use super::{Error, MemoryFile, bundle, seccomp};
-use rswarm_control::model::{Propagation, RuntimeOptions, Seccomp, is_namespaced};
+use rswarm_control::model::{Propagation, RuntimeOptions, ScratchMount, Seccomp, is_namespaced, is_subpath};
 
 /// The request for a container. Paths on this machine are absolute.
 #[derive(Clone, Debug, Default)]
@@ -77,6 +77,11 @@ pub struct ContainerRequest {
     /// The container is killed this long after its start, unless [`extend_lease`](super::Executor::extend_lease) is
     /// called. This works even when the daemon is dead.
     pub lease_duration: Option<Duration>,
+    /// Containers with the same sandbox share IPC, `/dev/shm`, scratch volumes and their range of user IDs. They can be
+    /// [reset](super::Executor::reset) until it is [closed](super::Executor::close_sandbox). The syntax is that of `id`.
+    pub sandbox: Option<String>,
+    /// The names and paths of the volumes that the `fs_group` option applies to.
+    pub local_volumes: Vec<(String, PathBuf)>,
 }
 
 impl ContainerRequest {
@@ -97,7 +102,7 @@ impl ContainerRequest {
     pub fn host_paths(&self) -> Vec<PathBuf> {
         let binds = self.mounts.iter().filter_map(|mount| match mount {
             Mount::Bind { source, .. } => Some(source.clone()),
-            Mount::Tmpfs { .. } => None,
+            Mount::Tmpfs { .. } | Mount::Scratch(_) | Mount::Empty { .. } => None,
         });
         binds.chain(self.options.devices.iter().map(|device| (&device.source).into())).collect()
     }
@@ -167,13 +172,21 @@ pub enum Mount {
         /// The user and the group of its root directory.
         owner: (u32, u32),
     },
+    /// One of the scratch volumes in the container's options.
+    Scratch(ScratchMount),
+    /// A read-only directory that contains only the mounts below it.
+    Empty {
+        /// An absolute path; created if missing.
+        target: String,
+    },
 }
 
 impl Mount {
     /// The path in the container.
     pub fn target(&self) -> &str {
         match self {
-            Self::Bind { target, .. } | Self::Tmpfs { target, .. } => target,
+            Self::Bind { target, .. } | Self::Tmpfs { target, .. } | Self::Empty { target } => target,
+            Self::Scratch(mount) => &mount.target,
         }
     }
 }
@@ -188,11 +201,8 @@ pub struct Privileges {
 pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
     let reject = |reason: String| Err(Error::Invalid { id: request.id.clone(), reason });
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    if request.id.is_empty()
-        || request.id.len() > 128
-        || !request.id.bytes().all(plain)
-        || request.id.starts_with('.')
-    {
+    let is_id = |id: &String| (1..=128).contains(&id.len()) && id.bytes().all(plain) && !id.starts_with('.');
+    if !is_id(&request.id) || !request.sandbox.iter().all(is_id) {
         return reject(
             "the ID must be 1 to 128 letters, digits, '-', '_' and '.', and cannot start with '.'".into(),
         );
@@ -233,7 +243,17 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
             }
         }
     }
-    let files = request.memory_files.iter().map(|file| (&file.target, "secret or config"));
+    if let Some(mount) = request.options.scratch.iter().find(|mount| !ScratchMount::is_name(&mount.name)) {
+        return reject(format!("{:?} is not a valid name for a scratch volume", mount.name));
+    }
+    if let Some(path) = request.options.subpaths.values().find(|path| !is_subpath(path)) {
+        return reject(format!("subpath {path:?} is not a relative path without `..`"));
+    }
+    let files = request
+        .memory_files
+        .iter()
+        .filter(|file| !file.has_overrides())
+        .map(|file| (&file.target, "secret or config"));
     for (target, what) in files.chain(request.api_socket_paths.iter().map(|target| (target, "socket"))) {
         if !is_target(target) || target.ends_with('/') || Path::new(target).starts_with("/proc") {
             return reject(format!("{target:?} is not a valid path for a {what}"));
@@ -286,7 +306,9 @@ fn belongs_to_kernel(mount: &Mount) -> bool {
     let is_replaced = || MOUNTABLE_PROC_FILES.iter().any(|name| target == Path::new("/proc").join(name));
     match mount {
         Mount::Bind { .. } => target.starts_with("/proc") && !is_replaced(),
-        Mount::Tmpfs { .. } => target.starts_with("/proc") || target.starts_with("/sys"),
+        Mount::Tmpfs { .. } | Mount::Scratch(_) | Mount::Empty { .. } => {
+            target.starts_with("/proc") || target.starts_with("/sys")
+        }
     }
 }
 

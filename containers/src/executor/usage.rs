@@ -4,6 +4,7 @@
 use rswarm_shim::protocol::{LAUNCH_FILE, LaunchOptions};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rswarm_shim::cgroup::{OpenFiles, UsageReader};
@@ -37,7 +38,7 @@ pub struct NetworkTraffic {
 pub struct UsageSample {
     /// The total usage of all containers and their shims; `None` without cgroups.
     pub total: Option<Usage>,
-    /// The usage of each running container.
+    /// The usage of each running container. The containers of a sandbox have one entry, under its ID.
     pub by_container: BTreeMap<String, Usage>,
 }
 
@@ -100,9 +101,7 @@ impl Executor {
             UsageSample {
                 // This cgroup may be removed and recreated, so its files are not cached.
                 total: all.map(|all| all.usage_reader(&mut OpenFiles::default()).basic_usage()),
-                by_container: executor.filter_map_entries(|entry| {
-                    entry.with_usage_reader(|usage_reader| usage_reader.basic_usage())
-                }),
+                by_container: executor.sample_containers(),
             }
         })
         .await
@@ -156,6 +155,30 @@ impl Executor {
         self.entry(id).is_ok_and(|entry| {
             entry.with_usage_reader(|usage_reader| usage_reader.is_frozen()).unwrap_or_default()
         })
+    }
+
+    fn sample_containers(&self) -> BTreeMap<String, Usage> {
+        let mut all = self.filter_map_entries(|entry| {
+            let usage = entry.with_usage_reader(|usage_reader| usage_reader.basic_usage())?;
+            entry.sampled_cpu_ns.fetch_max(usage.cpu_ns, Ordering::Relaxed);
+            Some(usage)
+        });
+        let mut sandboxes: BTreeMap<String, (Usage, bool)> = BTreeMap::new();
+        for entry in self.lock_entries().values() {
+            let Some(sandbox) = entry.meta.shared_sandbox() else { continue };
+            let (sum, is_running) = sandboxes.entry(sandbox.id.clone()).or_default();
+            // Exited containers keep counting, so that the CPU time never falls.
+            sum.cpu_ns += entry.total_cpu_ns();
+            if let Some(usage) = all.remove(&entry.id) {
+                sum.memory_bytes += usage.memory_bytes;
+                sum.pids += usage.pids;
+                *is_running = true;
+            }
+        }
+        all.extend(
+            sandboxes.into_iter().filter_map(|(id, (sum, is_running))| is_running.then_some((id, sum))),
+        );
+        all
     }
 
     /// Calls `read` for each container, and collects the results that are not `None`.

@@ -145,7 +145,8 @@ fn a_port_is_probed_inside_the_containers_network(bench: &mut Bench) {
     let id = bench.start(request).unwrap();
     bench.wait_for_output(&id, "serving");
     let probe = |probe: Probe| bench.wait(bench.executor.probe(&id, &probe, TIMEOUT));
-    let http = |path: &str| probe(Probe::Http { port: 80, path: path.into() });
+    let http =
+        |path: &str| probe(Probe::Http { port: 80, path: path.into(), tls: false, headers: Vec::new() });
     let well = http("/fine?really");
     assert!(well.is_healthy && well.output == "HTTP 200 OK\nGET /fine?really", "{well:?}");
     assert!(http("/moved").is_healthy);
@@ -153,7 +154,7 @@ fn a_port_is_probed_inside_the_containers_network(bench: &mut Bench) {
     assert!(!ill.is_healthy && ill.output.starts_with("HTTP 500"), "{ill:?}");
     let ill = http("/nonsense");
     assert!(!ill.is_healthy && ill.output.starts_with("HTTP request to port 80 failed"), "{ill:?}");
-    let hanging = Probe::Http { port: 80, path: "/hang".into() };
+    let hanging = Probe::Http { port: 80, path: "/hang".into(), tls: false, headers: Vec::new() };
     let ill = bench.wait(bench.executor.probe(&id, &hanging, Duration::from_millis(200)));
     assert_eq!((ill.is_healthy, ill.output.as_str()), (false, "timed out after 200ms"));
     assert!(probe(Probe::Tcp { port: 80 }).is_healthy);

@@ -13,6 +13,7 @@ mod logs;
 mod memory_files;
 mod profile;
 mod runtime;
+mod sandboxes;
 mod starts;
 mod streams;
 mod users;
@@ -26,7 +27,7 @@ const ON_ANOTHER_KERNEL: [&[Claim]; 6] =
     [exits::CLAIMS, limits::CLAIMS, profile::CLAIMS, files::CLAIMS, memory_files::CLAIMS, users::CLAIMS];
 
 /// All test cases, in execution order.
-const THEMES: [&[Claim]; 14] = [
+const THEMES: [&[Claim]; 15] = [
     starts::CLAIMS,
     exits::CLAIMS,
     logs::CLAIMS,
@@ -35,6 +36,7 @@ const THEMES: [&[Claim]; 14] = [
     profile::CLAIMS,
     files::CLAIMS,
     memory_files::CLAIMS,
+    sandboxes::CLAIMS,
     exec::CLAIMS,
     streams::CLAIMS,
     users::CLAIMS,

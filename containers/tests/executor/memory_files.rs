@@ -30,12 +30,12 @@ fn file(text: &str) -> MemoryFile {
 }
 
 /// The host path of a file in a running container.
-fn inside(bench: &Bench, id: &str, path: &str) -> PathBuf {
+pub fn inside(bench: &Bench, id: &str, path: &str) -> PathBuf {
     format!("/proc/{}/root{path}", bench.pid(id)).into()
 }
 
 /// Collects the files under `directory` that contain `needle`.
-fn holders(directory: PathBuf, needle: &[u8], found: &mut Vec<PathBuf>) {
+pub fn holders(directory: PathBuf, needle: &[u8], found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
         let kind = entry.file_type().unwrap();
         if kind.is_dir() {

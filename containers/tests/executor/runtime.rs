@@ -246,7 +246,14 @@ fn claims_about_containers_hold_for_runc_too(bench: &mut Bench) {
     if !by_runc(bench) {
         return;
     }
-    let all = [exits::CLAIMS, adoption::CLAIMS, exec::CLAIMS, streams::CLAIMS, limits::CLAIMS];
+    let all = [
+        exits::CLAIMS,
+        adoption::CLAIMS,
+        exec::CLAIMS,
+        streams::CLAIMS,
+        limits::CLAIMS,
+        super::sandboxes::CLAIMS,
+    ];
     for (name, claim) in all.into_iter().flatten() {
         if let Some((_, why)) = NOT_OF_RUNC.iter().find(|(other, _)| other == name) {
             println!("    {name}: not looked at: {why}");

@@ -254,7 +254,9 @@ fn check_payload(state: &State, kind: ContentKind, name: &str, payload: PayloadI
         Rejection::Conflict(format!("the uploaded data of {kind} {name} has expired; upload it again"))
     })?;
     let (size, max) = (existing.bytes.0.len(), kind.max_bytes());
-    if size == 0 {
+    // An older leader would never send an empty payload to the nodes.
+    if size == 0 && (kind == ContentKind::Credential || state.feature_level() < crate::level::EMPTY_CONTENTS)
+    {
         return validate::invalid(format!("{kind} {name}: the data is empty"));
     }
     if size > max {

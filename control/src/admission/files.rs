@@ -19,7 +19,16 @@ pub(super) fn check(spec: &ContainerSpec) -> Result<(), Rejection> {
     }
     let mut taken: BTreeSet<String> =
         spec.mounts.iter().map(|mount| normalize_path(mount.target())).collect();
-    for (kind, file) in spec.options.content_files() {
+    for target in spec.options.extra_targets() {
+        let (path, target_text) = (normalize_path(target), sanitize_for_display(target));
+        if !is_path(target) || path.is_empty() {
+            return invalid(format!("mount: target `{target_text}` is not an absolute path below /"));
+        }
+        if !taken.insert(path) {
+            return invalid(format!("mount: duplicate target `{target_text}`"));
+        }
+    }
+    for (kind, file) in spec.options.content_files().filter(|(_, file)| !file.as_env) {
         check_file(kind, file)?;
         let path = file.path(kind);
         if !taken.insert(normalize_path(&path)) {

@@ -43,7 +43,7 @@ fn invalid_specs_are_rejected() {
     rejected(|s| s.endpoint.aliases = BTreeMap::from([(crate::NetworkId(1), BTreeSet::new())]), expect!["Invalid: alias: the service is not attached to network 0000000000001"]);
     refused_task(|t| t.containers.clear(), expect!["Invalid: a service needs a container image"]);
     refused_task(|t| t.containers[0].image = " ".into(), expect!["Invalid: a service needs a container image of at most 512 characters"]);
-    refused_task(|t| t.containers.push(ContainerSpec::new("other")), expect!["Invalid: multiple containers in a task are not supported yet"]);
+    refused_task(|t| t.containers.push(ContainerSpec::new("other")), expect!["Invalid: two containers are named main; rename one"]);
     refused_task(|t| t.resources.limits.nano_cpus = 999_999, expect!["Invalid: limit: must be at least 0.001 CPUs"]);
     refused_task(|t| t.resources.reservations.memory_bytes = 4 * MIB - 1, expect!["Invalid: reservation: must be at least 4 MiB of memory"]);
     refused_task(|t| (t.resources.limits.memory_bytes, t.resources.reservations.memory_bytes) = (8 * MIB, 9 * MIB), expect!["Invalid: resources: the reservation exceeds the limit"]);
@@ -69,7 +69,7 @@ fn allow(from: &str) -> Allow {
 #[test]
 fn invalid_health_checks_are_rejected() {
     let second = Duration::from_secs(1);
-    let http = |path: &str| Probe::Http(HttpProbe { path: path.into(), port: 80 });
+    let http = |path: &str| Probe::Http(HttpProbe { path: path.into(), port: 80, ..HttpProbe::default() });
     let health = |change: &dyn Fn(&mut HealthSpec), expected| refused_task(|t| change(&mut t.containers[0].health), expected);
     let ready = |readiness: Readiness, expected| refused_task(|t| t.containers[0].readiness = Some(readiness), expected);
     health(&|h| (h.test, h.interval) = (HealthTest::None, Some(second)), expect!["Invalid: health: a disabled health check cannot have other options"]);

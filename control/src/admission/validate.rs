@@ -129,13 +129,16 @@ pub(super) fn labels<'a>(keys: impl Iterator<Item = &'a String>) -> Result<(), R
 }
 
 fn check_task(spec: &TaskSpec) -> Result<(), Rejection> {
-    match spec.containers.as_slice() {
-        [] => return invalid("a service needs a container image"),
-        [one] => check_container(one)?,
-        [_, _, ..] => return invalid("multiple containers in a task are not supported yet"),
+    super::containers::check(spec).map_err(Rejection::Invalid)?;
+    for (index, container) in spec.containers.iter().enumerate() {
+        match check_container(container).and_then(|()| check_amounts(spec.container_resources(index))) {
+            Err(Rejection::Invalid(why)) if index > 0 => {
+                return invalid(format!("container {}: {why}", container.name));
+            }
+            checked => checked?,
+        }
     }
-    check_resources("limit", spec.resources.limits)?;
-    check_resources("reservation", spec.resources.reservations)?;
+    super::pod_options::check(spec)?;
     profile::validate_limits(&spec.resources.bounds)?;
     if spec.resources.generic.len() > RULES_MAX {
         return invalid(format!("generic resources: too many kinds (maximum {RULES_MAX})"));
@@ -143,16 +146,21 @@ fn check_task(spec: &TaskSpec) -> Result<(), Rejection> {
     if let Some((kind, _)) = spec.resources.generic.iter().find(|(_, count)| **count == 0) {
         return invalid(format!("generic resource `{kind}`: the count must be at least 1"));
     }
-    let (limits, reserved) = (spec.resources.limits, spec.resources.reservations);
-    let exceeds = |reserved: u64, limit: u64| limit != 0 && reserved > limit;
-    if exceeds(reserved.memory_bytes, limits.memory_bytes) || exceeds(reserved.nano_cpus, limits.nano_cpus) {
-        return invalid("resources: the reservation exceeds the limit");
-    }
     let mut seen = BTreeSet::new();
     match spec.networks.iter().find(|network| !seen.insert(**network)) {
         Some(_) => invalid("networks: the same network is listed twice"),
         None => Ok(()),
     }
+}
+
+fn check_amounts((limits, reserved): (Resources, Resources)) -> Result<(), Rejection> {
+    check_resources("limit", limits)?;
+    check_resources("reservation", reserved)?;
+    let exceeds = |reserved: u64, limit: u64| limit != 0 && reserved > limit;
+    if exceeds(reserved.memory_bytes, limits.memory_bytes) || exceeds(reserved.nano_cpus, limits.nano_cpus) {
+        return invalid("resources: the reservation exceeds the limit");
+    }
+    Ok(())
 }
 
 fn check_resources(what: &str, resources: Resources) -> Result<(), Rejection> {
@@ -314,7 +322,7 @@ fn check_mounts(mounts: &[Mount]) -> Result<(), Rejection> {
 }
 
 /// Range of a probe's durations, except the start period.
-const PROBE_DURATION_RANGE: std::ops::RangeInclusive<Duration> =
+pub(super) const PROBE_DURATION_RANGE: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(1)..=Duration::from_secs(24 * 3600);
 
 fn check_health(spec: &ContainerSpec) -> Result<(), Rejection> {
@@ -348,17 +356,20 @@ fn check_health(spec: &ContainerSpec) -> Result<(), Rejection> {
     ready.map_or(Ok(()), |ready| probe("readiness", &ready.probe))
 }
 
-fn probe(what: &str, probe: &Probe) -> Result<(), Rejection> {
+pub(super) fn probe(what: &str, probe: &Probe) -> Result<(), Rejection> {
     let texts = match probe {
         Probe::Command(args) if args.first().is_none_or(String::is_empty) => {
             return invalid(format!("{what}: a probe needs a command to run"));
         }
         Probe::Command(args) => args.as_slice(),
         Probe::Shell(line) => std::slice::from_ref(line),
-        Probe::Http(HttpProbe { port: 0, .. }) | Probe::Tcp(0) => {
+        Probe::Http(HttpProbe { port: 0, .. })
+        | Probe::Grpc(crate::model::GrpcProbe { port: 0, .. })
+        | Probe::Tcp(0) => {
             return invalid(format!("{what}: invalid port 0"));
         }
-        Probe::Http(HttpProbe { path, .. }) => {
+        Probe::Http(HttpProbe { path, headers, .. }) => {
+            super::pod_options::check_headers(what, headers)?;
             if !path.starts_with('/') || path.chars().any(|c| c.is_whitespace() || c.is_control()) {
                 return invalid(format!(
                     "{what}: invalid path `{}`; it must begin with `/` and contain no spaces",
@@ -367,6 +378,7 @@ fn probe(what: &str, probe: &Probe) -> Result<(), Rejection> {
             }
             std::slice::from_ref(path)
         }
+        Probe::Grpc(request) => std::slice::from_ref(&request.service),
         Probe::Tcp(_) => &[],
     };
     if texts.iter().any(|text| text.contains('\0') || text.len() > TEXT_MAX) {

@@ -68,6 +68,7 @@ pub(super) fn service_entries(
         depends_on,
         optional_dependencies,
         scheduling,
+        strategy,
         spelling: _,
         defaults: _,
     } = spec;
@@ -86,6 +87,20 @@ pub(super) fn service_entries(
         out.add_optional("x-preempt", (!scheduling.preempts).then_some("false"));
         out.add_optional("x-max-disrupted", Some(scheduling.max_disrupted).filter(|max| *max != 0));
     }
+    if let Some(canary) = strategy.and_then(|it| it.canary) {
+        out.set("x-canary.weight", format!("{}%", canary.weight));
+        out.add_duration("x-canary.duration", Some(canary.duration).filter(|it| !it.is_zero()));
+        out.add_optional("x-canary.replicas", Some(canary.replicas).filter(|count| *count != 0));
+        out.add_optional("x-canary.replicas", canary.blue_green.then_some("all"));
+    }
+    if let Some(ordering) = strategy.and_then(|it| it.ordering) {
+        out.set("x-order.mode", if ordering.parallel { "parallel" } else { "slots" });
+        out.set("x-order.slots_from", ordering.first_slot);
+        out.add_optional(
+            "x-order.update_from_slot",
+            Some(ordering.update_from_slot).filter(|slot| *slot != 0),
+        );
+    }
     out.update("deploy.update_config", update);
     out.update("deploy.rollback_config", rollback);
     for (other, condition) in depends_on {
@@ -94,12 +109,13 @@ pub(super) fn service_entries(
             out.set(&format!("depends_on.{}.required", short(other)), "false");
         }
     }
-    let EndpointSpec { mode, ports, client_affinity, allow, aliases, http } = endpoint;
+    let EndpointSpec { mode, ports, client_affinity, allow, aliases, http, named } = endpoint;
     out.set("deploy.endpoint_mode", kebab_case_name(mode));
     out.add_items("ports", ports.iter().map(port));
     out.set("client-affinity", client_affinity);
     out.add_items("allow-from", allow);
     out.add_items("x-http", http);
+    out.add_items("x-endpoints", named);
     let TaskSpec { containers, resources, restart, placement, networks, force, on_node_loss, addresses } =
         &**task;
     for network in networks.iter().filter_map(|id| state.network(*id)) {
@@ -111,7 +127,8 @@ pub(super) fn service_entries(
     }
     out.add_resources(resources);
     out.add_placement(placement);
-    let RestartPolicy { condition, delay, max_attempts, window } = restart;
+    let RestartPolicy { condition, delay, max_attempts, window, in_place } = restart;
+    out.set("x-restart-in-place", in_place);
     out.set(
         "restart",
         match condition {
@@ -125,7 +142,19 @@ pub(super) fn service_entries(
     out.add_duration("deploy.restart_policy.window", Some(*window));
     out.set("forced restarts", force);
     out.add_optional("x-on-node-loss", on_node_loss.as_ref().map(kebab_case_name));
-    containers.iter().for_each(|container| out.add_container(container, &placement.platforms));
+    for (index, container) in containers.iter().enumerate() {
+        let first_entry = out.entries.len();
+        out.add_container(container, &placement.platforms);
+        if index > 0 {
+            let (limits, reservations) = task.container_resources(index);
+            out.add_resources(&crate::model::TaskResources { limits, reservations, ..Default::default() });
+            out.set("x-role", container.role);
+            out.set("position", index);
+            out.set("awaits healthy", container.awaits_healthy);
+            let own = out.entries[first_entry..].iter_mut();
+            own.for_each(|entry| entry.key = format!("containers.{}.{}", container.name, entry.key));
+        }
+    }
     out.entries
 }
 
@@ -314,6 +343,9 @@ impl EntryBuilder<'_> {
             image,
             image_digest,
             uses_private_images: _,
+            role: _,
+            awaits_healthy: _,
+            resources: _,
             labels: own,
             command,
             args,
@@ -353,7 +385,10 @@ impl EntryBuilder<'_> {
             HealthTest::Image => {}
             HealthTest::None => self.set("healthcheck.disable", true),
             HealthTest::Probe(Probe::Command(message)) => self.command("healthcheck.test", message),
-            HealthTest::Probe(probe) => self.command("healthcheck.test", &[probe.to_string()]),
+            HealthTest::Probe(probe) => {
+                let text = redact_passwords(&probe.to_string());
+                self.add_redacted("healthcheck.test", &text, &format!("{probe:?}"));
+            }
         }
         let times = [("interval", interval), ("timeout", timeout), ("start_period", start_period)];
         for (key, time) in times.into_iter().chain([("start_interval", start_interval)]) {
@@ -403,6 +438,19 @@ impl EntryBuilder<'_> {
             api: _,
             api_namespaces: _,
             restricts_volumes: _,
+            scratch,
+            subpaths,
+            content_directories,
+            field_env,
+            field_files,
+            expands_variables,
+            post_start,
+            pre_stop,
+            startup_probe,
+            liveness_only,
+            fs_group,
+            run_as_group,
+            run_as_non_root,
         } = profile;
         let lists = [
             ("group_add", groups),
@@ -415,6 +463,31 @@ impl EntryBuilder<'_> {
             .chain([("dns_opt", &dns.options)])
             .for_each(|(key, list)| self.add_items(key, list));
         self.add_items("dns", &dns.servers);
+        for mount in scratch {
+            self.add_redacted(&format!("x-scratch.{}", mount.target), &mount.name, &format!("{mount:?}"));
+        }
+        subpaths.iter().for_each(|(target, path)| self.set(&format!("volumes.{target}.subpath"), path));
+        self.add_items("content-dir", content_directories);
+        field_env.iter().for_each(|(name, field)| self.set(&format!("env-field.{name}"), field));
+        for file in field_files {
+            let source = file.field.map_or("text", TaskField::word);
+            self.add_redacted(&format!("field-file.{}", file.target), source, &format!("{file:?}"));
+        }
+        for (key, hooks) in [("post_start", post_start), ("pre_stop", pre_stop)] {
+            for (index, hook) in hooks.iter().enumerate() {
+                let text = redact_passwords(&hook.to_string());
+                self.add_redacted(&format!("{key}.{index}"), &text, &format!("{hook:?}"));
+            }
+        }
+        if let Some(startup) = startup_probe {
+            let text = redact_passwords(&startup.probe.to_string());
+            self.add_redacted("startup-probe", &text, &format!("{startup:?}"));
+        }
+        self.add_optional("expand-env", expands_variables.then_some(true));
+        self.add_optional("liveness-only", liveness_only.then_some(true));
+        self.add_optional("fs-group", *fs_group);
+        self.add_optional("run-as-group", *run_as_group);
+        self.add_optional("run-as-non-root", run_as_non_root.then_some(true));
         let address = |at: &std::net::IpAddr| {
             if *at == HOST_GATEWAY_ADDR { "host-gateway".into() } else { at.to_string() }
         };
@@ -489,7 +562,7 @@ fn mount(mount: &Mount) -> SettingEntry {
 fn file_entry(key: &str, file: &ContentFile) -> SettingEntry {
     let text =
         if file.target.is_empty() { file.name.clone() } else { format!("{}:{}", file.name, file.target) };
-    let detail = format!("{:?}", (file.version, file.uid, file.gid, file.mode, &file.on_change));
+    let detail = format!("{:?}", (file.version, file.uid, file.gid, file.mode, &file.on_change, file.as_env));
     SettingEntry { hidden_detail: detail, is_item: true, ..SettingEntry::new(key, text) }
 }
 

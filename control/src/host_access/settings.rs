@@ -87,12 +87,14 @@ pub(super) fn of_task(task: &TaskSpec) -> Vec<Setting> {
 
 fn of_mount(container: &ContainerSpec, mount: &Mount) -> Option<Setting> {
     match mount {
-        Mount::Bind { source, target: _, read_only, propagation, scope: _ } => {
+        Mount::Bind { source, target, read_only, propagation, scope: _ } => {
             let is_socket = mount.is_docker_socket() || mount.is_rswarm_socket();
             let is_harmless = is_socket && container.replaces_socket_mount(mount)
                 || *read_only && TIME_ZONE_FILES.contains(&source.as_str());
             let kind = if mount.is_docker_socket() { HostAccess::NodeSocket } else { HostAccess::BindMount };
-            (!is_harmless || *propagation != Propagation::Private)
+            (!is_harmless
+                || container.options.subpaths.contains_key(target)
+                || *propagation != Propagation::Private)
                 .then(|| Setting::new(kind, "a bind mount of", source))
         }
         Mount::Volume { source, target, spec, read_only: _, no_copy: _, scope: _, upload: _ } => {
@@ -137,7 +139,9 @@ fn of_container(container: &ContainerSpec) -> impl Iterator<Item = Setting> {
     let is_annotation = |key: &&String| RUNTIME_ANNOTATIONS.iter().any(|prefix| key.starts_with(prefix));
     let files = container.options.content_files().map(|(kind, file)| file.path(kind));
     let targets = container.mounts.iter().map(|mount| mount.target().to_owned());
-    let paths = targets.chain(files).chain(container.workdir.clone()).filter(|path| {
+    let hooks = container.options.post_start.iter().chain(&container.options.pre_stop);
+    let extra = container.options.extra_targets().chain(hooks.clone().map(|hook| &hook.workdir)).cloned();
+    let paths = targets.chain(extra).chain(files).chain(container.workdir.clone()).filter(|path| {
         let path = Path::new(path);
         path == Path::new("/dev") || RUNTIME_PATHS.iter().any(|prefix| path.starts_with(prefix))
     });
@@ -145,7 +149,8 @@ fn of_container(container: &ContainerSpec) -> impl Iterator<Item = Setting> {
         HealthTest::Probe(probe) => Some(probe),
         HealthTest::Image | HealthTest::None => None,
     };
-    let probes = container.readiness.iter().map(|it| &it.probe).chain(health);
+    let probes = container.readiness.iter().chain(&container.options.startup_probe).map(|it| &it.probe);
+    let probes = probes.chain(health).chain(hooks.filter_map(|hook| hook.action.as_ref()));
     let labels = container.labels.keys().filter(is_annotation);
     labels
         .map(|key| Setting::new(HostAccess::SecurityOption, "the container label", key))
@@ -156,7 +161,7 @@ fn of_container(container: &ContainerSpec) -> impl Iterator<Item = Setting> {
 fn of_probe(probe: &Probe) -> Option<Setting> {
     match probe {
         // These run in the container, or connect to its loopback device.
-        Probe::Command(_) | Probe::Shell(_) | Probe::Http(_) | Probe::Tcp(_) => None,
+        Probe::Command(_) | Probe::Shell(_) | Probe::Http(_) | Probe::Tcp(_) | Probe::Grpc(_) => None,
     }
 }
 

@@ -134,6 +134,8 @@ declare! {
         pub template: bool,
         /// The effect of a new version on a running task.
         pub on_change: OnChange [wire signal_on_change],
+        /// Whether the data is the value of the variable that `target` names, instead of a file.
+        pub as_env: bool [level 7],
     }
 }
 
@@ -160,9 +162,13 @@ impl ContentFile {
         if self.target.is_empty() { local_name(&self.name) } else { &self.target }
     }
 
-    /// The file's absolute path in the container. Secrets are in `/run/secrets`, configs in `/`.
+    /// The file's absolute path in the container. Secrets are in `/run/secrets`, configs in `/`. For a variable, this is
+    /// `$NAME`.
     pub fn path(&self, kind: ContentKind) -> String {
         let target = self.display_target();
+        if self.as_env {
+            return format!("${target}");
+        }
         let directory = if kind == ContentKind::Secret { "/run/secrets/" } else { "/" };
         if target.starts_with('/') { target.to_owned() } else { format!("{directory}{target}") }
     }

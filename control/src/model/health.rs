@@ -16,17 +16,34 @@ declare! {
         Http(request: HttpProbe),
         /// Succeeds if the container accepts connections on this port of its loopback device.
         Tcp(port: u16),
+        /// Succeeds if the gRPC health checking protocol reports `SERVING`.
+        Grpc(request: GrpcProbe) [level 7],
     }
 }
 
 declare! {
     /// The request of an HTTP probe. Written `PATH:PORT`: the port follows the last colon.
-    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct HttpProbe [level 1] [wire probe::Http] {
         /// The path; begins with `/` and may contain a query.
         pub path: String,
         /// The port on the container's loopback device.
         pub port: u16,
+        /// Whether the request uses HTTPS. The certificate is not verified.
+        pub tls: bool [level 7],
+        /// Request headers, as `Name: value`.
+        pub headers: Vec<String> [level 7],
+    }
+}
+
+declare! {
+    /// The request of a gRPC probe.
+    #[derive(Clone, Debug, Default, PartialEq, Eq)]
+    pub struct GrpcProbe [level 7] [wire probe::Grpc] {
+        /// The port on the container's loopback device.
+        pub port: u16,
+        /// The service to check; empty for the whole server.
+        pub service: String,
     }
 }
 
@@ -40,7 +57,7 @@ impl FromStr for HttpProbe {
         if !path.starts_with('/') {
             return Err(invalid());
         }
-        Ok(Self { path: path.into(), port })
+        Ok(Self { path: path.into(), port, ..Self::default() })
     }
 }
 
@@ -56,7 +73,15 @@ impl fmt::Display for Probe {
         match self {
             Self::Command(args) => write!(f, "exec {}", args.join(" ")),
             Self::Shell(line) => f.write_str(line),
-            Self::Http(probe) => write!(f, "http {probe}"),
+            Self::Http(probe) => {
+                write!(f, "{} {probe}", if probe.tls { "https" } else { "http" })?;
+                // Header values may be credentials.
+                let mut names = probe.headers.iter().filter_map(|header| header.split(':').next());
+                names.try_for_each(|name| write!(f, " +{name}"))
+            }
+            Self::Grpc(GrpcProbe { port, service }) => {
+                f.write_str(format!("grpc {port} {service}").trim_end())
+            }
             Self::Tcp(port) => write!(f, "tcp {port}"),
         }
     }

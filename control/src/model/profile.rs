@@ -1,6 +1,8 @@
 //! Container options: groups, names, capabilities, sysctls, devices, streams and logging.
 
-use super::{ApiSocket, ContentFile, ContentKind};
+use super::{
+    ApiSocket, ContentFile, ContentKind, FieldFile, LifecycleHook, Readiness, ScratchMount, TaskField,
+};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -74,6 +76,32 @@ declare! {
         /// Whether the node rejects named volumes that have other driver options than their mounts, and the anonymous
         /// volumes of other containers. Set by admission if the deployer has no host access.
         pub restricts_volumes: bool [level 7] [json elsewhere],
+        /// Mounts of the task's scratch volumes.
+        pub scratch: Vec<ScratchMount> [level 7] [json "Scratch"],
+        /// For a mount's target, the relative path in its source that is mounted instead of the whole source.
+        pub subpaths: BTreeMap<String, String> [level 7] [json "Subpaths"],
+        /// Read-only directories that hide the image's files, and contain only what is mounted in them.
+        pub content_directories: Vec<String> [level 7] [json "ContentDirectories"],
+        /// Variables that describe the task, by name.
+        pub field_env: BTreeMap<String, TaskField> [level 7] [json "FieldEnv"],
+        /// Files that describe the task.
+        pub field_files: Vec<FieldFile> [level 7] [json "FieldFiles"],
+        /// Whether `$(NAME)` is expanded in variables, arguments and subpaths. `{{` in variables is then literal.
+        pub expands_variables: bool [level 7] [json "ExpandVariables"],
+        /// Hooks that must succeed, in order, before the container counts as running.
+        pub post_start: Vec<LifecycleHook> [level 7] [json "PostStart"],
+        /// Hooks that run before the stop signal, within the grace period.
+        pub pre_stop: Vec<LifecycleHook> [level 7] [json "PreStop"],
+        /// A probe that must succeed once, within its retries, before health and readiness are checked.
+        pub startup_probe: Option<Readiness> [level 7] [json "StartupProbe"],
+        /// Whether the container counts as healthy before its first health check.
+        pub liveness_only: bool [level 7] [json "LivenessOnly"],
+        /// A supplementary group that owns scratch volumes, secrets, configs and empty volumes.
+        pub fs_group: Option<u32> [level 7] [json "FSGroup" by render_group],
+        /// The primary group, which replaces that of the user.
+        pub run_as_group: Option<u32> [level 7] [json "RunAsGroup" by render_group],
+        /// Whether the container fails to start if its user is root.
+        pub run_as_non_root: bool [level 7] [json "RunAsNonRoot"],
     }
 }
 
@@ -91,6 +119,17 @@ impl RuntimeOptions {
     pub fn content_files_mut(&mut self) -> impl Iterator<Item = (ContentKind, &mut ContentFile)> {
         let secrets = self.secrets.iter_mut().map(|file| (ContentKind::Secret, file));
         secrets.chain(self.configs.iter_mut().map(|file| (ContentKind::Config, file)))
+    }
+
+    /// The targets of the scratch volumes, content directories and field files.
+    pub fn extra_targets(&self) -> impl Iterator<Item = &String> {
+        let scratch = self.scratch.iter().map(|mount| &mount.target);
+        scratch.chain(&self.content_directories).chain(self.field_files.iter().map(|file| &file.target))
+    }
+
+    /// The variables of all lifecycle hooks.
+    pub fn hook_env(&self) -> impl Iterator<Item = &super::EnvVar> {
+        self.post_start.iter().chain(&self.pre_stop).flat_map(|hook| &hook.env)
     }
 
     /// Whether a running container with these options can be updated in place to `other`.
@@ -276,6 +315,19 @@ impl LogDriver {
 }
 
 impl super::ContainerSpec {
+    /// Removes the subpaths of mounts that no longer exist.
+    pub fn remove_unused_subpaths(&mut self) {
+        let mut subpaths = std::mem::take(&mut self.options.subpaths);
+        subpaths.retain(|target, _| self.has_mount_at(target));
+        self.options.subpaths = subpaths;
+    }
+
+    /// Whether a mount or a scratch volume has this target.
+    pub fn has_mount_at(&self, target: &str) -> bool {
+        self.mounts.iter().any(|mount| mount.target() == target)
+            || self.options.scratch.iter().any(|mount| mount.target == target)
+    }
+
     /// The labels and variables that the log options attach to each line. A variable overrides a label.
     pub fn log_attributes(&self) -> BTreeMap<&str, &str> {
         let names = |option| self.options.log.options.get(option).into_iter().flat_map(|it| it.split(','));

@@ -1,7 +1,8 @@
 //! A task's secrets, configs and credentials, made from the [payloads](super::payloads) that the leader has sent.
 
+use super::environment::variable_value;
 use super::payloads::OpenPayloads;
-use super::task_runner::{TaskRunner, container_id};
+use super::task_runner::TaskRunner;
 use super::template;
 use crate::registry_credentials;
 use anyhow::{Context, Result, bail};
@@ -13,6 +14,7 @@ use rswarm_control::model::{
     ContainerSpec, ContentFile, ContentKind, OnChange, RedactedBytes, signal_number,
 };
 use rswarm_control::template::Placeholders;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl TaskRunner {
@@ -38,21 +40,44 @@ impl TaskRunner {
         let placeholders = Placeholders::new(task, &self.node, &machine);
         let mut all = Vec::new();
         for spec in &task.spec.containers {
+            let mut env = BTreeMap::new();
             for (kind, file) in spec.options.content_files() {
                 let built = build_memory_file(payloads, spec, (kind, file), &placeholders);
-                all.push(built.with_context(|| format!("cannot prepare {kind} {} for the task", file.name))?);
+                let context = || format!("cannot prepare {kind} {} for the task", file.name);
+                let built = built.with_context(context)?;
+                if file.as_env {
+                    let value = variable_value(&built.bytes.0).with_context(context)?;
+                    env.insert(file.display_target().to_owned(), value);
+                } else {
+                    all.push(with_fs_group(spec, built));
+                }
+            }
+            for file in &spec.options.field_files {
+                let value = file.field.map(|field| self.field_value(task, spec, field)).unwrap_or_default();
+                let bytes = RedactedBytes(format!("{}{value}", file.text).into_bytes().into());
+                let file = MemoryFile {
+                    target: file.target.clone(),
+                    mode: file.mode,
+                    bytes,
+                    ..MemoryFile::default()
+                };
+                all.push(with_fs_group(spec, file));
+            }
+            let overrides = self.resolve_process(task, spec, env)?;
+            if !overrides.env.is_empty() || !overrides.args.is_empty() {
+                all.push(MemoryFile::with_overrides(&overrides));
             }
         }
         Ok(all)
     }
 
     /// Updates the secrets and configs in the task's container to their current versions, if it has any.
-    pub(super) async fn change_files(&self, task: &AssignedTask) -> Result<()> {
-        if task.spec.payload_ids().next().is_none() {
+    pub(super) async fn change_files(&self, id: &str, task: &AssignedTask) -> Result<()> {
+        let files = self.build_memory_files(task, &self.open_payloads(task)?)?;
+        if files.is_empty() {
             return Ok(());
         }
-        let files = self.build_memory_files(task, &self.open_payloads(task)?)?;
-        Ok(self.executor.change_files(&container_id(task.id), files).await?)
+        Ok(self.executor.change_files(id, files).await?)
     }
 
     /// The registry settings, with the cluster's credentials for an image.
@@ -74,6 +99,14 @@ impl TaskRunner {
             }
             None => self.registries.clone(),
         }
+    }
+}
+
+/// Lets the container's `fs_group` read a file that has no group of its own.
+fn with_fs_group(spec: &ContainerSpec, file: MemoryFile) -> MemoryFile {
+    match spec.options.fs_group {
+        Some(gid) if file.gid == 0 => MemoryFile { gid, mode: file.mode | 0o040, ..file },
+        _ => file,
     }
 }
 

@@ -2,16 +2,18 @@
 //! and reports changes. Checks do not wait for each other, except that only a limited number start at the
 //! same time.
 
+mod startup;
+
 use super::health_log::HealthLogs;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use prost::Message;
-use rswarm_containers::executor::{Executor, Probe as Ask, RunningRecord};
+use rswarm_containers::executor::{self, Executor, RunningRecord};
 use rswarm_containers::image::ImageConfig;
 use rswarm_containers::wall_clock;
 use rswarm_control::Timestamp;
 use rswarm_control::health::{HealthMonitor, ReadinessMonitor, Status};
-use rswarm_control::ids::TaskId;
+use rswarm_control::ids::ContainerId;
 use rswarm_control::model::{ContainerSpec, HealthCheck, HealthSpec, HealthTest, Probe, Readiness};
 use rswarm_control::worker::Observation;
 use rswarm_proto::v1 as pb;
@@ -49,13 +51,13 @@ pub fn labels(spec: &ContainerSpec, config: &ImageConfig) -> Vec<(String, String
         let readiness = Readiness { probe: wrap_in_shell(readiness.probe, config), ..readiness };
         (READINESS_LABEL.to_owned(), encode(pb::Readiness::from(&readiness).encode_to_vec()))
     });
-    health.into_iter().chain(readiness).collect()
+    health.into_iter().chain(readiness).chain(startup::labels(spec, config)).collect()
 }
 
-/// Whether a container has a health check, by its labels. Such a container counts as running once it is
-/// healthy.
+/// Whether a container has a health check, a startup probe or post-start hooks, by its labels. Such a container counts
+/// as running once it is healthy.
 pub fn has_health_check(labels: &BTreeMap<String, String>) -> bool {
-    labels.contains_key(HEALTH_LABEL)
+    labels.contains_key(HEALTH_LABEL) || labels.contains_key(startup::STARTUP_LABEL)
 }
 
 fn decode_label<W: Message + Default, M: TryFrom<W>>(
@@ -102,31 +104,31 @@ fn image_health_spec(config: &ImageConfig) -> HealthSpec {
 /// The checks of all running containers.
 pub struct HealthCheckers {
     executor: Arc<Executor>,
-    observation_tx: mpsc::Sender<(TaskId, Observation)>,
+    observation_tx: mpsc::Sender<(ContainerId, Observation)>,
     start_permits: Arc<Semaphore>,
     logs: HealthLogs,
-    by_task: BTreeMap<TaskId, JoinSet<()>>,
+    by_container: BTreeMap<ContainerId, JoinSet<()>>,
 }
 
 impl HealthCheckers {
     /// Starts without any checks. Results are sent to `found`.
     pub fn new(
         executor: Arc<Executor>,
-        found: mpsc::Sender<(TaskId, Observation)>,
+        found: mpsc::Sender<(ContainerId, Observation)>,
         logs: HealthLogs,
     ) -> Self {
         let start_permits = Arc::new(Semaphore::new(STARTING_PROBES_MAX));
-        Self { executor, observation_tx: found, start_permits, logs, by_task: BTreeMap::new() }
+        Self { executor, observation_tx: found, start_permits, logs, by_container: BTreeMap::new() }
     }
 
     /// Starts the checks defined in a running container's labels, unless they are already running.
-    pub fn begin(&mut self, task: TaskId, labels: &BTreeMap<String, String>, running: &RunningRecord) {
-        if self.by_task.contains_key(&task) {
+    pub fn begin(&mut self, id: ContainerId, labels: &BTreeMap<String, String>, running: &RunningRecord) {
+        if self.by_container.contains_key(&id) {
             return;
         }
         let watch = || HealthChecker {
-            task,
-            container: super::task_runner::container_id(task),
+            id,
+            container: id.to_string(),
             executor: self.executor.clone(),
             observation_tx: self.observation_tx.clone(),
             start_permits: self.start_permits.clone(),
@@ -134,27 +136,28 @@ impl HealthCheckers {
             clock: MonotonicClock::start(),
         };
         let mut checkers = JoinSet::new();
+        let startup = startup::spawn(labels, watch, &mut checkers);
         if let Some(check) = decode_label::<pb::HealthCheck, HealthCheck>(labels, HEALTH_LABEL) {
             let started_at = Timestamp(running.started_unix_ns / 1_000_000);
             self.logs.retain(|container| self.executor.inspect(container).is_ok());
-            checkers.spawn(watch().run_health_checks(check, started_at));
-        } else if has_health_check(labels) {
+            checkers.spawn(watch().run_health_checks(check, started_at, startup.clone()));
+        } else if labels.contains_key(HEALTH_LABEL) {
             // Running without the check is better than never becoming healthy.
-            tracing::error!(%task, "cannot decode the container's health check; treating the task as healthy");
+            tracing::error!(task = %id, "cannot decode the container's health check; treating the task as healthy");
             let (found, healthy) = (self.observation_tx.clone(), Observation::Healthy);
-            checkers.spawn(async move { drop(found.send((task, healthy)).await) });
+            checkers.spawn(async move { drop(found.send((id, healthy)).await) });
         }
         if let Some(readiness) = decode_label::<pb::Readiness, Readiness>(labels, READINESS_LABEL) {
-            checkers.spawn(watch().run_readiness_probes(readiness));
+            checkers.spawn(watch().run_readiness_probes(readiness, startup));
         }
         if !checkers.is_empty() {
-            self.by_task.insert(task, checkers);
+            self.by_container.insert(id, checkers);
         }
     }
 
     /// Stops a container's checks. A probe that is still running is killed.
-    pub fn stop_checks(&mut self, task: TaskId) {
-        self.by_task.remove(&task);
+    pub fn stop_checks(&mut self, id: ContainerId) {
+        self.by_container.remove(&id);
     }
 }
 
@@ -181,10 +184,10 @@ impl MonotonicClock {
 }
 
 struct HealthChecker {
-    task: TaskId,
+    id: ContainerId,
     container: String,
     executor: Arc<Executor>,
-    observation_tx: mpsc::Sender<(TaskId, Observation)>,
+    observation_tx: mpsc::Sender<(ContainerId, Observation)>,
     start_permits: Arc<Semaphore>,
     logs: HealthLogs,
     clock: MonotonicClock,
@@ -199,7 +202,8 @@ struct ProbeResult {
 }
 
 impl HealthChecker {
-    async fn run_health_checks(self, check: HealthCheck, started_at: Timestamp) {
+    async fn run_health_checks(self, check: HealthCheck, started_at: Timestamp, startup: startup::Gate) {
+        startup.opened().await;
         let now = self.clock.now();
         // A start time in the future was recorded before the machine's clock was corrected.
         let mut monitor = HealthMonitor::new(check.clone(), started_at.min(now), now);
@@ -227,17 +231,17 @@ impl HealthChecker {
                     self.send_observation(Observation::StartupProbeFailed(probed.summary)).await;
                 }
                 Status::Healthy if after != before => {
-                    tracing::info!(task = %self.task, "healthy");
+                    tracing::info!(task = %self.id, "healthy");
                     self.send_observation(Observation::Healthy).await;
                 }
                 Status::Unhealthy if check.recovers => {
                     if after != before {
-                        tracing::warn!(task = %self.task, output = probed.summary, "unhealthy");
+                        tracing::warn!(task = %self.id, output = probed.summary, "unhealthy");
                         self.send_observation(Observation::Degraded(probed.summary)).await;
                     }
                 }
                 Status::Unhealthy => {
-                    tracing::warn!(task = %self.task, output = probed.summary, "unhealthy");
+                    tracing::warn!(task = %self.id, output = probed.summary, "unhealthy");
                     return self.send_observation(Observation::Unhealthy(probed.summary)).await;
                 }
                 Status::Starting | Status::Healthy => {}
@@ -245,7 +249,8 @@ impl HealthChecker {
         }
     }
 
-    async fn run_readiness_probes(self, readiness: Readiness) {
+    async fn run_readiness_probes(self, readiness: Readiness, startup: startup::Gate) {
+        startup.opened().await;
         let mut gate = ReadinessMonitor::new(readiness.clone(), self.clock.now());
         let mut last_ready = None;
         loop {
@@ -257,7 +262,7 @@ impl HealthChecker {
             let ready = gate.record_probe(probed.passed, self.clock.now());
             if ready != last_ready {
                 last_ready = ready;
-                tracing::info!(task = %self.task, ?ready, output = probed.summary, "readiness");
+                tracing::info!(task = %self.id, ?ready, output = probed.summary, "readiness");
                 self.send_observation(if probed.passed {
                     Observation::Ready
                 } else {
@@ -275,7 +280,7 @@ impl HealthChecker {
             return None;
         }
         let (probed_at, began) = (self.clock.now(), std::time::Instant::now());
-        let probe = to_executor_probe(probe);
+        let probe = executor::Probe::from(probe);
         let mut probed = std::pin::pin!(self.executor.probe(&self.container, &probe, limit));
         let outcome = tokio::select! {
             outcome = &mut probed => outcome,
@@ -298,18 +303,7 @@ impl HealthChecker {
 
     async fn send_observation(&self, observation: Observation) {
         // An error means that the agent has stopped.
-        let _ = self.observation_tx.send((self.task, observation)).await;
-    }
-}
-
-fn to_executor_probe(probe: &Probe) -> Ask {
-    match probe {
-        Probe::Command(args) => Ask::Exec { args: args.clone() },
-        Probe::Shell(line) => {
-            Ask::Exec { args: DEFAULT_SHELL.map(str::to_owned).into_iter().chain([line.clone()]).collect() }
-        }
-        Probe::Http(probe) => Ask::Http { port: probe.port, path: probe.path.clone() },
-        Probe::Tcp(port) => Ask::Tcp { port: *port },
+        let _ = self.observation_tx.send((self.id, observation)).await;
     }
 }
 

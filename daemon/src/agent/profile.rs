@@ -38,6 +38,13 @@ pub fn apply(profile: &RuntimeOptions, node: IpAddr, resolv_conf: &str, request:
             own.apparmor = RuntimeOptions::UNCONFINED.into();
         }
     }
+    request.mounts.extend(profile.scratch.iter().cloned().map(executor::Mount::Scratch));
+    let directories = profile.content_directories.iter().cloned();
+    request.mounts.extend(directories.map(|target| executor::Mount::Empty { target }));
+    request.options.groups.extend(profile.fs_group.map(|group| group.to_string()));
+    if let Some(group) = profile.run_as_group {
+        request.user = format!("{}:{group}", request.user.split(':').next().unwrap_or_default());
+    }
     request.log_options = log_options(&profile.log);
 }
 

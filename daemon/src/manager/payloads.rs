@@ -36,7 +36,7 @@ pub fn required_payloads(message: &Down, state: &State, node: NodeId) -> Vec<Arc
 
 /// The number of messages for a payload.
 pub fn count(payload: &Payload) -> usize {
-    payload.bytes.0.len().div_ceil(CHUNK_BYTES)
+    payload.bytes.0.len().div_ceil(CHUNK_BYTES).max(1)
 }
 
 /// The message for one chunk of a payload, by its index.

@@ -2,9 +2,9 @@
 
 use super::declared::{Keys as _, impl_to_value};
 use super::value::{Struct, Value};
-use rswarm_control::model::{HealthTest, Probe, Readiness};
+use rswarm_control::model::{GrpcProbe, HealthTest, HttpProbe, Probe, Readiness};
 
-// The format of Docker's API. Probes that Docker does not have are called `HTTP` and `TCP`.
+// The format of Docker's API. Probes that Docker does not have are called `HTTP`, `HTTPS`, `GRPC` and `TCP`.
 impl_to_value! {
     Probe => |probe| message(probe);
     HealthTest => |test| match test {
@@ -22,7 +22,14 @@ fn message(probe: &Probe) -> Vec<String> {
     match probe {
         Probe::Command(args) => std::iter::once("CMD".to_owned()).chain(args.iter().cloned()).collect(),
         Probe::Shell(line) => vec!["CMD-SHELL".into(), line.clone()],
-        Probe::Http(probe) => vec!["HTTP".into(), probe.to_string()],
+        Probe::Http(probe) => {
+            let kind = if probe.tls { "HTTPS" } else { "HTTP" };
+            [kind.to_owned(), probe.to_string()].into_iter().chain(probe.headers.iter().cloned()).collect()
+        }
+        Probe::Grpc(GrpcProbe { port, service }) => {
+            let service = Some(service.clone()).filter(|name| !name.is_empty());
+            ["GRPC".to_owned(), port.to_string()].into_iter().chain(service).collect()
+        }
         Probe::Tcp(port) => vec!["TCP".into(), port.to_string()],
     }
 }
@@ -35,7 +42,14 @@ pub fn parse_test(words: &[String]) -> Result<HealthTest, String> {
         ["NONE"] => return Ok(HealthTest::None),
         ["CMD", _, ..] => Probe::Command(words[1..].iter().map(ToString::to_string).collect()),
         ["CMD-SHELL", line] => Probe::Shell(line.to_owned()),
-        ["HTTP", request] => Probe::Http(request.parse()?),
+        [kind @ ("HTTP" | "HTTPS"), request, ref headers @ ..] => {
+            let headers = headers.iter().map(ToString::to_string).collect();
+            Probe::Http(HttpProbe { tls: kind == "HTTPS", headers, ..request.parse::<HttpProbe>()? })
+        }
+        ["GRPC", port] | ["GRPC", port, _] => Probe::Grpc(GrpcProbe {
+            port: port.parse().map_err(|_| format!("`{port}` is not a port"))?,
+            service: words[2..].concat(),
+        }),
         ["TCP", port] => Probe::Tcp(port.parse().map_err(|_| format!("`{port}` is not a port"))?),
         _ => return Err("expected CMD with a command, CMD-SHELL with a shell command, or NONE".into()),
     };

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use rswarm_control::huge_pages;
 use rswarm_control::model::{
-    ContentFile, OnChange, RuntimeOptions, Seccomp, Swap, TaskResources, Ulimit, Userns,
+    ContentFile, OnChange, RuntimeOptions, Seccomp, Swap, TaskField, TaskResources, Ulimit, Userns,
 };
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,7 +18,13 @@ impl_to_value! {
         Swap::Unlimited => Value::Int(-1),
         Swap::Bytes(bytes) => Value::from(*bytes),
     };
+    TaskField => |field| field.word();
     Userns => |mode| if *mode == Userns::Auto { "auto" } else { "" };
+}
+
+/// A string, like Docker's other group IDs, so that group 0 is not omitted.
+pub(super) fn render_group(group: &Option<u32>) -> String {
+    group.map(|id| id.to_string()).unwrap_or_default()
 }
 
 pub(super) fn render_limits(task: &TaskResources) -> Struct {
@@ -93,6 +99,7 @@ fn render_file_references([id, name]: [&'static str; 2], files: &[ContentFile]) 
             .with(name, &file.name)
             .with("Version", file.version)
             .with_nonempty("OnChange", on_change)
+            .with_nonempty("AsEnv", file.as_env)
     };
     files.iter().map(file).collect()
 }

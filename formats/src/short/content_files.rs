@@ -15,10 +15,11 @@ pub fn parse_content_file(text: &str) -> Result<ContentFile, String> {
             Some(("gid", id)) => file.gid = parse_owner(id)?,
             Some(("mode", bits)) => file.mode = parse_permission_bits(bits)?,
             Some(("on-change", effect)) => file.on_change = on_change(effect)?,
+            Some(("type", kind @ ("env" | "mount"))) => file.as_env = kind == "env",
             None if part == text => file.name = part,
             _ => {
                 return Err(format!(
-                    "unknown option `{part}`; expected source=, target=, uid=, gid=, mode= or on-change="
+                    "unknown option `{part}`; expected source=, target=, type=env, uid=, gid=, mode= or on-change="
                 ));
             }
         }

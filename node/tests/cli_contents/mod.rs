@@ -21,7 +21,7 @@ fn a_file_is_stored_as_it_is() {
     assert_eq!(fake.bytes(), b"hunter2\n", "as in Docker, with the line feed at its end");
     expect![[r#"
         --- stderr
-        Error: cannot create config `app_conf`: /dev/null is empty: a config must contain at least one byte
+        Error: cannot create config `app_conf`: /dev/null is empty: use --allow-empty if that is intended
         --- exit 1
     "#]]
     .assert_eq(&transcript(&fake, &["config", "create", "app_conf", "/dev/null"]));

@@ -61,7 +61,7 @@ fn file(name: &str) -> ContentFile {
 }
 
 /// The root of the only container that runs on a node, as this machine sees it.
-fn root(node: &Node<'_>) -> Option<PathBuf> {
+pub fn root(node: &Node<'_>) -> Option<PathBuf> {
     let containers = fs::read_dir(node.sandbox.path(&node.name).join("containers")).ok()?;
     let roots = containers.flatten().filter_map(|entry| {
         let state: serde_json::Value =

@@ -13,6 +13,7 @@ impl From<&Probe> for pb::Probe {
             Probe::Command(args) => Kind::Command(Command { args: args.clone() }),
             Probe::Shell(line) => Kind::Shell(line.clone()),
             Probe::Http(probe) => Kind::Http(probe.into()),
+            Probe::Grpc(probe) => Kind::Grpc(probe.into()),
             Probe::Tcp(port) => Kind::TcpPort(port.to_wire()),
         };
         Self { kind: Some(kind) }
@@ -28,6 +29,7 @@ impl TryFrom<pb::Probe> for Probe {
             Kind::Command(Command { args }) => Self::Command(args),
             Kind::Shell(line) => Self::Shell(line),
             Kind::Http(probe) => Self::Http(probe.try_into()?),
+            Kind::Grpc(probe) => Self::Grpc(probe.try_into()?),
             Kind::TcpPort(port) => Self::Tcp(field("tcp_port", port)?),
         })
     }

@@ -1,8 +1,8 @@
 //! Container options whose wire form differs from the model.
 
-use super::{Invalid, OnWire, field, pair};
+use super::{Invalid, OnWire, Problem, field, pair};
 use crate::v1 as pb;
-use rswarm_control::model::{ApiSocket, DnsConfig, Seccomp, Userns};
+use rswarm_control::model::{ApiSocket, DnsConfig, Seccomp, TaskField, Userns};
 use std::net::IpAddr;
 
 pair!((String, IpAddr) = pb::HostEntry { name, address });
@@ -68,5 +68,15 @@ impl OnWire<bool> for Userns {
 
     fn from_wire(auto: bool) -> Result<Self, Invalid> {
         Ok(if auto { Self::Auto } else { Self::Host })
+    }
+}
+
+impl OnWire<String> for TaskField {
+    fn to_wire(&self) -> String {
+        self.word().to_owned()
+    }
+
+    fn from_wire(wire: String) -> Result<Self, Invalid> {
+        Ok(wire.parse::<Self>().map_err(Problem::Malformed)?)
     }
 }

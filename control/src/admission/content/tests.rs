@@ -92,7 +92,7 @@ fn sizes_have_the_limits_of_docker() {
     );
     let payload = testbed.payload(b"");
     let message = testbed.message(&Request::CreateContent(described(CONFIG, "none", payload)));
-    assert_eq!(message, "Invalid: config none: the data is empty");
+    assert_eq!(message, "done");
 }
 
 #[test]

@@ -49,6 +49,8 @@ pub(super) fn isolated_spec(writer: &Service, name: &str) -> Result<ServiceSpec,
     options.hosts.retain(|(_, address)| *address != HOST_GATEWAY_ADDR);
     // If the node runs out of memory, this container is killed before the real one.
     options.oom_score_adj = 1000;
+    // The health check is the verdict, so it has to succeed first.
+    options.liveness_only = false;
     container.labels.clear();
     container.stop_grace = Duration::ZERO;
     container.readiness = None;
@@ -83,7 +85,8 @@ impl Verification {
         );
         let mut scratch = BTreeMap::new();
         for container in &mut Arc::make_mut(&mut spec.task).containers {
-            for text in container.env.iter_mut().map(|it| &mut it.value).chain(&mut container.hostname) {
+            let templates = container.env.iter_mut().filter(|_| !container.options.expands_variables);
+            for text in templates.map(|it| &mut it.value).chain(&mut container.hostname) {
                 *text = placeholders.expand(text);
             }
             container.mounts.retain_mut(|mount| {
@@ -117,6 +120,7 @@ impl Verification {
                 (*source, *spec, *scope) = (replacement, VolumeSpec::default(), VolumeScope::Auto);
                 true
             });
+            container.remove_unused_subpaths();
         }
     }
 }

@@ -51,7 +51,7 @@ fn non_empty_string(from: &Cursor<'_>) -> Option<String> {
 }
 
 /// A command: a list of arguments, or a string that is split as in a shell.
-fn command_args(from: &Cursor<'_>) -> Vec<String> {
+pub(super) fn command_args(from: &Cursor<'_>) -> Vec<String> {
     match from.node.text() {
         Some(_) => from.parse_with(short::split).unwrap_or_default(),
         None => from.strings(),

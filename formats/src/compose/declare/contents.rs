@@ -90,7 +90,8 @@ pub(super) fn redacted_bytes(bytes: &[u8]) -> RedactedBytes {
 pub(super) fn check(draft: &ContentDraft) -> Result<(), String> {
     let (kind, size, max_bytes) = (draft.kind, draft.bytes.0.len(), draft.kind.max_bytes());
     check_content(kind.word(), &draft.name)?;
-    if size == 0 {
+    // An empty secret usually means that a variable or a file was not filled in.
+    if size == 0 && kind != ContentKind::Config {
         return Err(format!("a {kind} must not be empty"));
     }
     if size > max_bytes {
@@ -138,6 +139,7 @@ fn parse_content_mount(from: &Cursor<'_>, kind: ContentKind, into: &mut Draft) -
     let mut file = ContentFile { mode: ContentFile::DEFAULT_MODE, ..ContentFile::default() };
     let source = if from.is_map() {
         parse_object(from, &[FILE_KEYS], &mut file);
+        file.as_env = from.get("x-env").is_some_and(|it| it.boolean());
         if let Some(on_change) = from.get("x-on-change") {
             file.on_change = on_change.parse_with(short::on_change).unwrap_or_default();
         }

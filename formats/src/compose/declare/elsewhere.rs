@@ -14,9 +14,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     ("extends", Applied(handled_elsewhere), ""),
     ("isolation", Only(&["default"]), "Windows only; remove this key"),
     ("models", Rejected, "AI models are not supported; run the model as a service"),
-    ("post_start", Rejected, "run the command from the image's entrypoint"),
     ("pre_start", Rejected, "run it as a service and wait with `condition: service_completed_successfully`"),
-    ("pre_stop", Rejected, "handle `stop_signal` in the application instead"),
     ("profiles", Applied(handled_elsewhere), ""),
     ("provider", Rejected, "providers are not supported; run the application in a container"),
     (

@@ -18,6 +18,11 @@ pub(super) const KEYS: &[Key<Draft>] = &[
         "volumes and absolute paths of the nodes; relative paths are copied into the cluster",
     ),
     ("volumes_from", Rejected, "name the volumes themselves under `volumes`"),
+    (
+        "x-scratch",
+        Applied(super::handled_elsewhere),
+        "see [Scratch volumes](container-options.md#scratch-volumes)",
+    ),
 ];
 
 /// A mount as written in the file.
@@ -28,6 +33,7 @@ pub(super) struct MountEntry {
     target: String,
     read_only: bool,
     no_copy: bool,
+    subpath: String,
     labels: Labels,
     propagation: Propagation,
     size_bytes: Option<u64>,
@@ -75,8 +81,15 @@ pub(super) const TMPFS_KEYS: &[Key<MountEntry>] = &[
 pub(super) const VOLUME_KEYS: &[Key<MountEntry>] = &[
     ("labels", Applied(|from, into| into.labels = from.labels()), ""),
     ("nocopy", Applied(|from, into| into.no_copy = from.boolean()), ""),
-    ("subpath", Rejected, "a volume is mounted as a whole; make another volume for the directory"),
+    ("subpath", Applied(|from, into| into.subpath = parse_string(from)), "created if it is missing"),
 ];
+
+/// `x-scratch` of a service.
+pub(super) fn parse_scratch(service: &Cursor<'_>, into: &mut Draft) {
+    if let Some(from) = service.get("x-scratch") {
+        into.container.options.scratch = from.parse_each(short::parse_scratch);
+    }
+}
 
 /// `x-scope` of a volume or a mount.
 pub(super) fn parse_scope(from: &Cursor<'_>) -> VolumeScope {
@@ -106,6 +119,10 @@ fn volumes(from: &Cursor<'_>, into: &mut Draft) {
                 false => format!("`{target}` is not an absolute path in the container"),
             });
             continue;
+        }
+        if !entry.subpath.is_empty() {
+            into.container.options.subpaths.insert(entry.target.clone(), entry.subpath.clone());
+            into.fields.insert("profile");
         }
         match entry.kind.as_str() {
             "bind" => bind(&item, index, entry, into),

@@ -1,17 +1,22 @@
 //! Additional container options.
 
+use super::container::{parse_env, parse_readiness};
 use crate::docker::fields::Fields;
+use crate::docker::health::parse_test;
 use crate::short::{normalize_capability, on_change, parse_host_address};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use rswarm_control::ContentId;
-use rswarm_control::model::{ContentFile, OnChange, local_name};
+use rswarm_control::model::{
+    ContentFile, FieldFile, HealthTest, LifecycleHook, OnChange, Readiness, ScratchMount, TaskField,
+    local_name,
+};
 use rswarm_control::model::{Device, DnsConfig, LogDriver, RuntimeOptions, Seccomp, Ulimit, Userns};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// The keys that Docker clients do not know. If one is absent, the option keeps its previous value.
-const EXTENSION_KEYS: [&str; 9] = [
+const EXTENSION_KEYS: &[&str] = &[
     "Devices",
     "ShmSize",
     "UsernsMode",
@@ -21,6 +26,19 @@ const EXTENSION_KEYS: [&str; 9] = [
     "Privileged",
     "HostPID",
     "HostIPC",
+    "Scratch",
+    "Subpaths",
+    "ContentDirectories",
+    "FieldEnv",
+    "FieldFiles",
+    "ExpandVariables",
+    "PostStart",
+    "PreStop",
+    "StartupProbe",
+    "LivenessOnly",
+    "FSGroup",
+    "RunAsGroup",
+    "RunAsNonRoot",
 ];
 
 /// Reads a field that has a key of its own.
@@ -90,6 +108,41 @@ types! {
         from.objects(key, |from, _| Some(parse_file_reference(from, kind)))
     };
     Userns = |from, key| parse_userns(from, key);
+    Option<u32> = |from, key| from.parse_with(key, parse_number);
+    Option<Readiness> = |from, key| from.object(key, parse_readiness);
+    Vec<LifecycleHook> = |from, key| from.objects(key, |from, _| Some(parse_hook(from)));
+    Vec<ScratchMount> = |from, key| from.objects(key, |from, _| Some(ScratchMount {
+        name: from.text("Name").unwrap_or_default(),
+        target: from.text("Target").unwrap_or_default(),
+        read_only: from.boolean("ReadOnly"),
+        in_memory: from.boolean("InMemory"),
+        size_bytes: from.number("SizeBytes").unwrap_or_default(),
+    }));
+    Vec<FieldFile> = |from, key| from.objects(key, |from, _| Some(FieldFile {
+        target: from.text("Target").unwrap_or_default(),
+        text: from.text("Text").unwrap_or_default(),
+        field: from.parse_with("Field", str::parse::<TaskField>),
+        mode: from.number("Mode").unwrap_or(ContentFile::DEFAULT_MODE),
+    }));
+    BTreeMap<String, TaskField> = |from, key| {
+        let all = from.string_map(key).into_iter();
+        let parse = |text: String| text.parse::<TaskField>().map_err(|why| from.reject(key, why)).ok();
+        all.filter_map(|(name, text)| Some((name, parse(text)?))).collect()
+    };
+}
+
+fn parse_hook(from: &mut Fields) -> LifecycleHook {
+    let action = match parse_test(&from.strings("Action")).map_err(|why| from.reject("Action", why)) {
+        Ok(HealthTest::Probe(action)) => Some(action),
+        _ => None,
+    };
+    LifecycleHook {
+        action,
+        sleep: from.duration("Sleep").unwrap_or_default(),
+        user: from.text("User").unwrap_or_default(),
+        workdir: from.text("Dir").unwrap_or_default(),
+        env: parse_env(from),
+    }
 }
 
 fn parse_privileges(from: &mut Fields, profile: &mut RuntimeOptions) {
@@ -126,13 +179,17 @@ fn parse_file_reference(from: &mut Fields, kind: &str) -> ContentFile {
     });
     let target = if file.target == local_name(&name) { String::new() } else { file.target.clone() };
     let (version, on_change) = (from.count("Version").unwrap_or_default(), on_change.unwrap_or_default());
-    ContentFile { content, name, version, target, on_change, ..file }
+    ContentFile { content, name, version, target, on_change, as_env: from.boolean("AsEnv"), ..file }
 }
 
 /// Restores the version and the on-change action from the previous spec, because Docker clients drop those keys.
 /// Otherwise a reference would move to the current version, which would replace the tasks.
 fn keep_versions(files: &mut [ContentFile], before: &[ContentFile]) {
     for file in files {
+        // A variable stays one, also if another secret supplies its value now.
+        let mut namesakes = before.iter().filter(|old| old.display_target() == file.display_target());
+        let old = namesakes.clone().find(|old| old.content == file.content).or_else(|| namesakes.next());
+        file.as_env |= file.version == 0 && old.is_some_and(|old| old.as_env);
         let is_same = |old: &&ContentFile| match file.content {
             ContentId(0) => old.name == file.name,
             id => old.content == id,

@@ -1,0 +1,57 @@
+//! Prepares what a new container mounts: its content directories, and the group of its empty volumes.
+
+use super::{ContainerRequest, Mount, logs};
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
+
+/// The name, in the container's directory, of the source of the [`Mount::Empty`] with this index.
+pub(super) fn empty_source_name(index: usize) -> String {
+    format!("empty-{index}")
+}
+
+/// Creates the source of each [`Mount::Empty`], with the mount points inside it, since it is read-only later.
+pub(super) fn create_empty_sources(directory: &Path, request: &ContainerRequest) -> io::Result<()> {
+    let is_file = |mount: &Mount| {
+        let Mount::Bind { source, target, .. } = mount else { return false };
+        let path = request.options.subpaths.get(target).map_or_else(|| source.clone(), |it| source.join(it));
+        fs::metadata(path).is_ok_and(|found| !found.is_dir())
+    };
+    for (index, mount) in request.mounts.iter().enumerate() {
+        let Mount::Empty { target } = mount else { continue };
+        let files = request.memory_files.iter().map(|file| &file.target).chain(&request.api_socket_paths);
+        let mounts = request.mounts.iter().map(|mount| (mount.target(), is_file(mount)));
+        for (inner, is_file) in mounts.chain(files.map(|path| (path.as_str(), true))) {
+            let Ok(relative) = Path::new(inner).strip_prefix(target) else { continue };
+            let path = directory.join(empty_source_name(index)).join(relative);
+            for parent in path.ancestors().skip(is_file.into()).take_while(|parent| *parent != directory) {
+                fs::create_dir_all(parent)?;
+                fs::set_permissions(parent, Permissions::from_mode(0o755))?;
+            }
+            if is_file {
+                fs::write(path, "")?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Lets the container's `fs_group` write to its empty volumes. Existing data is left alone, with a warning in the log.
+pub(super) fn apply_fs_group(directory: &Path, request: &ContainerRequest) -> io::Result<()> {
+    let Some(group) = request.options.fs_group else { return Ok(()) };
+    for (name, path) in &request.local_volumes {
+        let found = fs::metadata(path)?;
+        if found.gid() == group || !found.is_dir() {
+            continue;
+        }
+        if fs::read_dir(path)?.next().is_some() {
+            let warning = format!("volume {name} already has files, so its group is not changed to {group}");
+            logs::append_warning(directory, &warning);
+            continue;
+        }
+        fs::set_permissions(path, Permissions::from_mode((found.mode() & 0o7777) | 0o2070))?;
+        std::os::unix::fs::chown(path, None, Some(group))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! Restarts the containers of a sandbox in place: the ID, mounts and log stay, and the writable layer is new.
+
+use super::bundle::{self, OVERLAY_DIRS};
+use super::entry::{ContainerEntry, remove_directory};
+use super::eviction::EVICTED_FILE;
+use super::leftovers::DeletionPath;
+use super::{ContainerRequest, Error, Executor, KILL_TIMEOUT, Limits, Result, State};
+use super::{io_error, quota, run_blocking, run_to_completion};
+use rswarm_shim::protocol::{CONFIG_FILE, SHIM_LOG_FILE};
+use rswarm_shim::record;
+use serde_json::Value;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::{fs, io};
+
+/// The marker file in the directory of a container in a sandbox that will not be restarted.
+pub(super) const FINISHED_FILE: &str = "finished";
+
+impl Executor {
+    /// Makes an exited container of a sandbox ready to start again. Does nothing in other states.
+    pub async fn reset(&self, id: &str) -> Result<()> {
+        let (executor, id) = (self.clone(), id.to_owned());
+        run_to_completion(async move {
+            let _creation = executor.inner.creation_lock(&id).lock().await;
+            let entry = executor.entry(&id)?;
+            let _operation = entry.operation_lock.lock().await;
+            if entry.is_finished() {
+                return Err(Error::Ended(entry.id.clone()));
+            }
+            if !matches!(entry.state(), State::Exited(_)) {
+                return Ok(());
+            }
+            entry.wait_for_shim_exit().await?;
+            let trash = executor.inner.trash.reserve_path().await;
+            let (inner, old) = (executor.inner.clone(), entry.clone());
+            let renewed = run_blocking(move || {
+                discard_last_run(&old, trash)?;
+                let mut new = ContainerEntry::new(&inner.config, &old.id, old.meta.clone(), State::Created);
+                (new.earlier_cpu_ns, new.update_lock) = (old.total_cpu_ns(), old.update_lock.clone());
+                new.is_restartable = old.is_restartable.clone();
+                Ok(Arc::new(new))
+            });
+            let renewed = renewed.await.map_err(io_error(format!("cannot restart container {id}")))?;
+            executor.lock_entries().insert(id.clone(), renewed);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Declares that a container of a sandbox will not be started again. Unless it is still running, this removes its
+    /// secrets and closes its followed logs.
+    pub async fn finish(&self, id: &str) {
+        let (inner, Ok(entry)) = (self.inner.clone(), self.entry(id)) else { return };
+        if !entry.is_restartable.swap(false, Ordering::SeqCst) {
+            return;
+        }
+        run_blocking(move || {
+            if let Err(error) = fs::write(entry.directory.join(FINISHED_FILE), "") {
+                tracing::warn!(container = entry.id, %error, "cannot mark the container as finished");
+            }
+            if entry.is_finished() {
+                inner.memory_files.remove(&entry.id);
+            }
+        })
+        .await;
+    }
+}
+
+/// Replaces the limits with which a container starts.
+pub(super) fn save_limits(directory: &Path, limits: Limits) -> io::Result<()> {
+    let path = directory.join(CONFIG_FILE);
+    let mut spec: Value = serde_json::from_slice(&fs::read(&path)?)?;
+    let mut resources = bundle::oci_resources(&ContainerRequest { limits, ..ContainerRequest::default() });
+    resources["devices"] = spec["linux"]["resources"]["devices"].take();
+    spec["linux"]["resources"] = resources;
+    let temporary = path.with_extension("tmp");
+    fs::write(&temporary, serde_json::to_vec(&spec)?)?;
+    fs::rename(temporary, path)
+}
+
+fn discard_last_run(entry: &ContainerEntry, trash: DeletionPath) -> io::Result<()> {
+    if let Some(cgroup) = &entry.meta.cgroup {
+        cgroup.kill();
+        cgroup.remove(KILL_TIMEOUT)?;
+    }
+    remove_directory(&entry.run_directory)?;
+    let overlay = OVERLAY_DIRS.map(|name| entry.directory.join(name));
+    trash.take(&overlay[0])?;
+    drop(tokio::task::spawn_blocking(move || trash.clear()));
+    remove_directory(&overlay[1])?;
+    overlay.iter().try_for_each(fs::create_dir)?;
+    if let Some(bytes) = entry.meta.layer_bytes {
+        quota::set_project_quota(&overlay, bytes)?;
+    }
+    record::preallocate(&entry.directory)?;
+    // The exit record goes last, so that an interrupted reset leaves an exited container.
+    for name in [EVICTED_FILE, SHIM_LOG_FILE, record::EXIT_FILE] {
+        match fs::remove_file(entry.directory.join(name)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}

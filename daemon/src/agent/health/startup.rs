@@ -1,0 +1,124 @@
+//! What precedes a container's health and readiness checks: its post-start hooks and its startup probe. Also checks
+//! the size of its scratch volumes.
+
+use super::{HEALTH_LABEL, HealthChecker, decode_label, first_line, wrap_in_shell};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use prost::Message as _;
+use rswarm_containers::executor::Stage;
+use rswarm_containers::image::ImageConfig;
+use rswarm_control::model::{ContainerSpec, Readiness};
+use rswarm_control::worker::Observation;
+use rswarm_proto::v1 as pb;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+/// The label of a container with a startup phase. Its value is the startup probe, if there is one.
+pub(super) const STARTUP_LABEL: &str = "rswarm.startup";
+const LIVENESS_LABEL: &str = "rswarm.liveness-only";
+const SCRATCH_LIMIT_LABEL: &str = "rswarm.scratch-limit";
+const SCRATCH_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Hooks and probes also fail when their container exits. The exit cancels this delay, and is reported instead.
+const EXIT_DELAY: Duration = Duration::from_millis(500);
+
+pub(super) fn labels(spec: &ContainerSpec, config: &ImageConfig) -> impl Iterator<Item = (String, String)> {
+    let options = &spec.options;
+    let probe = options.startup_probe.clone().map(|startup| {
+        let startup = Readiness { probe: wrap_in_shell(startup.probe, config), ..startup };
+        STANDARD_NO_PAD.encode(pb::Readiness::from(&startup).encode_to_vec())
+    });
+    let has_limit = options.scratch.iter().any(|mount| !mount.in_memory && mount.size_bytes > 0);
+    let all = [
+        (STARTUP_LABEL, probe.or((!options.post_start.is_empty()).then(String::new))),
+        (LIVENESS_LABEL, options.liveness_only.then(String::new)),
+        (SCRATCH_LIMIT_LABEL, has_limit.then(String::new)),
+    ];
+    all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)))
+}
+
+/// Holds back the other checks until the container has started up.
+#[derive(Clone)]
+pub(super) struct Gate(Option<watch::Receiver<()>>);
+
+impl Gate {
+    /// Never returns if the startup fails.
+    pub(super) async fn opened(self) {
+        if let Some(mut receiver) = self.0
+            && receiver.changed().await.is_err()
+        {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+pub(super) fn spawn(
+    labels: &BTreeMap<String, String>,
+    checker: impl Fn() -> HealthChecker,
+    checkers: &mut JoinSet<()>,
+) -> Gate {
+    if labels.contains_key(SCRATCH_LIMIT_LABEL) {
+        checkers.spawn(checker().enforce_scratch_limits());
+    }
+    let has_check = labels.contains_key(HEALTH_LABEL);
+    let is_liveness = has_check && labels.contains_key(LIVENESS_LABEL);
+    if !is_liveness && !labels.contains_key(STARTUP_LABEL) {
+        return Gate(None);
+    }
+    let (checker, probe) = (checker(), decode_label::<pb::Readiness, Readiness>(labels, STARTUP_LABEL));
+    let (sender, receiver) = watch::channel(());
+    checkers.spawn(async move {
+        if let Err(message) = checker.start_up(probe).await {
+            sleep(EXIT_DELAY).await;
+            return checker.send_observation(Observation::Unhealthy(first_line(&message))).await;
+        }
+        if is_liveness || !has_check {
+            checker.send_observation(Observation::Healthy).await;
+        }
+        sender.send_replace(());
+    });
+    Gate(Some(receiver))
+}
+
+impl HealthChecker {
+    async fn start_up(&self, probe: Option<Readiness>) -> Result<(), String> {
+        self.executor.run_post_start(&self.container).await?;
+        let Some(Readiness { probe, interval, timeout, retries }) = probe else { return Ok(()) };
+        if self.executor.has_completed_stage(&self.container, Stage::StartupProbe).await {
+            return Ok(());
+        }
+        // The first probe is immediate, and is not one of the retries.
+        let mut failures = 0;
+        loop {
+            match self.run_probe(&probe, timeout).await {
+                Some(result) if result.passed => break,
+                Some(result) if failures == retries => {
+                    return Err(format!("startup probe failed: {}", result.summary));
+                }
+                Some(result) => {
+                    failures += 1;
+                    self.send_observation(Observation::StartupProbeFailed(result.summary)).await;
+                }
+                None => {}
+            }
+            sleep(interval).await;
+        }
+        self.executor.complete_stage(&self.container, Stage::StartupProbe).await;
+        Ok(())
+    }
+
+    async fn enforce_scratch_limits(self) {
+        let mut pause = SCRATCH_POLL_INTERVAL;
+        loop {
+            sleep(pause).await;
+            let began = Instant::now();
+            if let Some(message) = self.executor.scratch_overflow(&self.container).await {
+                return self.send_observation(Observation::Unhealthy(message)).await;
+            }
+            // A volume with many files takes at most a twentieth of a CPU.
+            pause = SCRATCH_POLL_INTERVAL.max(began.elapsed() * 20);
+        }
+    }
+}
