@@ -1,0 +1,213 @@
+//! Compares the requests of a canary with those of its stable revision.
+
+use crate::ids::{NodeId, ServiceId};
+use crate::load::{Comparison, Histogram, LATENCY_BOUNDS_MS, LoadReports, Outcomes};
+use crate::state::State;
+use crate::time::Timestamp;
+
+/// The number of requests that a canary needs to pass.
+pub const REQUESTS_MIN: u64 = 100;
+/// The tolerated share of errors, unless the stable revision has at least half as many.
+const ERROR_RATE_MAX: f64 = 0.01;
+/// The tolerated share of requests beyond the latency threshold.
+const SLOW_RATE_MAX: f64 = 0.05;
+/// The lowest latency threshold.
+const THRESHOLD_MIN_MS: u32 = 100;
+/// The p-value below which a difference counts.
+const SIGNIFICANCE: f64 = 1e-3;
+/// The same for the last minute. Each minute is another chance of a false alarm, so it is lower.
+const RECENT_SIGNIFICANCE: f64 = 1e-5;
+
+/// The result of an analysis.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The canary is worse than the stable revision, for this reason.
+    Failed(String),
+    /// The evidence does not allow a decision, for this reason.
+    Inconclusive(String),
+    /// The canary has served enough requests, and is not worse.
+    Passed,
+}
+
+/// The reports of all gateways about one canary.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Evidence {
+    /// The traffic since the canary began.
+    pub total: Comparison,
+    /// The traffic of the last minute.
+    pub recent: Comparison,
+    /// The ready nodes that have not reported.
+    pub missing: Vec<NodeId>,
+}
+
+impl Evidence {
+    /// Adds up the current reports about the canary with this spec version.
+    pub fn gather(
+        reports: &LoadReports,
+        state: &State,
+        service: ServiceId,
+        spec_version: u64,
+        now: Timestamp,
+    ) -> Self {
+        let reports = reports.canary(state, service, spec_version, now);
+        let mut evidence = Self { missing: reports.missing, ..Self::default() };
+        for (_, traffic) in reports.current {
+            add(&mut evidence.total, &traffic.total);
+            add(&mut evidence.recent, &traffic.recent);
+        }
+        evidence
+    }
+
+    /// Judges the canary. Failing does not require a report from every gateway, but passing does.
+    pub fn verdict(&self) -> Verdict {
+        let (total, recent) = (worst_excess(&self.total), worst_excess(&self.recent));
+        let requests = attempts(&self.total.canary);
+        match (total, recent) {
+            (Some((p, reason)), _) if p < SIGNIFICANCE => Verdict::Failed(reason),
+            (_, Some((p, reason))) if p < RECENT_SIGNIFICANCE => {
+                Verdict::Failed(format!("{reason}, in the last minute"))
+            }
+            _ if !self.missing.is_empty() => {
+                Verdict::Inconclusive(format!("{} of the gateways did not report", self.missing.len()))
+            }
+            _ if requests < REQUESTS_MIN => Verdict::Inconclusive(format!(
+                "it has served {requests} of the required {REQUESTS_MIN} requests"
+            )),
+            (Some((_, reason)), _) => Verdict::Inconclusive(format!("{reason}, which may be chance")),
+            (None, Some((p, reason))) if p < SIGNIFICANCE => {
+                Verdict::Inconclusive(format!("{reason}, in the last minute, which may be chance"))
+            }
+            (None, _) => Verdict::Passed,
+        }
+    }
+
+    /// The numbers of the stable revision and of the canary, one line each.
+    pub fn describe(&self) -> Vec<String> {
+        let line = |name: &str, outcomes: &Outcomes| {
+            let latency = match percentile_95_ms(&outcomes.responses) {
+                _ if sum(&outcomes.responses) == 0 => String::new(),
+                Some(bound) => format!(", 95% within {bound} ms"),
+                None => ", over 5% slower than 10 s".to_owned(),
+            };
+            let (errors, aborts) = (errors(outcomes), sum(&outcomes.aborts));
+            format!(
+                "{name}: {} requests, {} errors ({errors}), {aborts} aborted{latency}",
+                errors.total, errors.count
+            )
+        };
+        vec![line("stable", &self.total.stable), line("canary", &self.total.canary)]
+    }
+}
+
+/// How many of a revision's requests went wrong.
+#[derive(Clone, Copy)]
+struct Share {
+    count: u64,
+    total: u64,
+}
+
+impl Share {
+    fn rate(self) -> f64 {
+        self.count as f64 / self.total.max(1) as f64
+    }
+}
+
+impl std::fmt::Display for Share {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:.1}%", self.rate() * 100.0)
+    }
+}
+
+/// The most significant way in which the canary exceeds a limit: its p-value and its description.
+fn worst_excess(Comparison { stable, canary }: &Comparison) -> Option<(f64, String)> {
+    let check = |canary: Share, stable: Share, limit: f64, what: &str| {
+        (canary.rate() > limit.max(2.0 * stable.rate())).then(|| {
+            let p = match stable.total {
+                0 => binomial_tail(canary.count, canary.total, limit),
+                // Between equal revisions, the bad requests would be split like all requests.
+                _ => binomial_tail(
+                    canary.count,
+                    canary.count.saturating_add(stable.count),
+                    canary.total as f64 / (canary.total as f64 + stable.total as f64),
+                ),
+            };
+            let (count, total) = (canary.count, canary.total);
+            let baseline = format!("{} of {} stable requests ({stable})", stable.count, stable.total);
+            (p, format!("{count} of {total} canary requests ({canary}) {what}, compared with {baseline}"))
+        })
+    };
+    let failing = check(errors(canary), errors(stable), ERROR_RATE_MAX, "failed");
+    let lagging = threshold_bucket(stable).and_then(|bucket| {
+        let what = format!("took longer than {} ms", LATENCY_BOUNDS_MS[bucket]);
+        check(slow(canary, bucket), slow(stable, bucket), SLOW_RATE_MAX, &what)
+    });
+    failing.into_iter().chain(lagging).min_by(|one, other| one.0.total_cmp(&other.0))
+}
+
+fn attempts(outcomes: &Outcomes) -> u64 {
+    sum(&outcomes.responses).saturating_add(outcomes.failed_attempts)
+}
+
+fn errors(outcomes: &Outcomes) -> Share {
+    let total = attempts(outcomes);
+    Share { count: outcomes.server_errors.saturating_add(outcomes.failed_attempts).min(total), total }
+}
+
+/// The requests beyond a bucket. An earlier abort says nothing about the task.
+fn slow(outcomes: &Outcomes, bucket: usize) -> Share {
+    let late_aborts = sum(&outcomes.aborts[bucket + 1..]);
+    Share {
+        count: sum(&outcomes.responses[bucket + 1..]).saturating_add(late_aborts),
+        total: sum(&outcomes.responses).saturating_add(late_aborts),
+    }
+}
+
+/// The bucket whose bound is the latency threshold, if the stable revision gives a baseline.
+fn threshold_bucket(stable: &Outcomes) -> Option<usize> {
+    let baseline = percentile_95_ms(&stable.responses).filter(|_| sum(&stable.responses) > 0)?;
+    LATENCY_BOUNDS_MS.iter().position(|bound| *bound >= THRESHOLD_MIN_MS.max(2 * baseline))
+}
+
+fn percentile_95_ms(responses: &Histogram) -> Option<u32> {
+    let tail_max = sum(responses) / 20;
+    let mut bounds = LATENCY_BOUNDS_MS.iter().enumerate();
+    bounds.find(|(bucket, _)| sum(&responses[bucket + 1..]) <= tail_max).map(|(_, bound)| *bound)
+}
+
+/// The probability of at least `successes` in `trials`, for a number of successes above the mean.
+fn binomial_tail(successes: u64, trials: u64, probability: f64) -> f64 {
+    /// The terms fall geometrically, so later ones do not matter.
+    const TERMS_MAX: usize = 200;
+    let term = |hits: u64| {
+        let misses = trials - hits;
+        let ways = ln_factorial(trials) - ln_factorial(hits) - ln_factorial(misses);
+        (ways + hits as f64 * probability.ln() + misses as f64 * (-probability).ln_1p()).exp()
+    };
+    (successes..=trials).take(TERMS_MAX).map(term).sum()
+}
+
+/// Stirling's series.
+fn ln_factorial(number: u64) -> f64 {
+    if number < 2 {
+        return 0.0;
+    }
+    let n = number as f64;
+    n * n.ln() - n + (std::f64::consts::TAU * n).ln() / 2.0 + 1.0 / (12.0 * n)
+}
+
+fn sum(counts: &[u64]) -> u64 {
+    counts.iter().fold(0, |sum, count| sum.saturating_add(*count))
+}
+
+fn add(sum: &mut Comparison, more: &Comparison) {
+    for (sum, more) in [(&mut sum.stable, &more.stable), (&mut sum.canary, &more.canary)] {
+        let buckets =
+            sum.responses.iter_mut().zip(more.responses).chain(sum.aborts.iter_mut().zip(more.aborts));
+        let errors =
+            [(&mut sum.server_errors, more.server_errors), (&mut sum.failed_attempts, more.failed_attempts)];
+        buckets.chain(errors).for_each(|(sum, more)| *sum = sum.saturating_add(more));
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,109 @@
+//! Load measurements for canaries and autoscaling. They stay in the leader's memory; only decisions enter the log.
+
+mod report;
+
+pub use report::{
+    CanaryTraffic, Comparison, CpuSample, Histogram, LATENCY_BOUNDS_MS, LoadReport, Outcomes, RequestLoad,
+};
+
+use crate::ids::{NodeId, ServiceId, TaskId};
+use crate::model::NodeStatus;
+use crate::state::State;
+use crate::time::Timestamp;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How often a node reports while it has something to report.
+pub const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long a report counts as current.
+const REPORT_LIFETIME: Duration = Duration::from_secs(15);
+
+/// The latest report of each node, with the time of its arrival.
+#[derive(Clone, Debug, Default)]
+pub struct LoadReports(BTreeMap<NodeId, (Timestamp, LoadReport)>);
+
+/// What the gateways report about one service.
+#[derive(Debug)]
+pub struct GatewayReports<'a, T> {
+    /// The current reports, with the times of their arrival.
+    pub current: Vec<(Timestamp, &'a T)>,
+    /// The ready nodes without a current report.
+    pub missing: Vec<NodeId>,
+}
+
+impl LoadReports {
+    /// Replaces a node's report.
+    pub fn record(&mut self, node: NodeId, mut report: LoadReport, now: Timestamp) {
+        report.cpu.sort_unstable_by_key(|sample| sample.task);
+        report.requests.sort_unstable_by_key(|load| load.service);
+        report.canaries.sort_unstable_by_key(|traffic| traffic.service);
+        self.0.insert(node, (now, report));
+    }
+
+    /// Forgets the reports that are no longer current.
+    pub fn prune(&mut self, now: Timestamp) {
+        self.0.retain(|_, (at, _)| is_current(*at, now));
+    }
+
+    /// The current sample of a task that runs on `node`, with the time of its arrival.
+    pub fn cpu(&self, node: NodeId, task: TaskId, now: Timestamp) -> Option<(Timestamp, &CpuSample)> {
+        let (at, report) = self.current(node, now)?;
+        Some((*at, find(&report.cpu, task, |sample| sample.task)?))
+    }
+
+    /// The requests for an autoscaled service.
+    pub fn requests(
+        &self,
+        state: &State,
+        service: ServiceId,
+        now: Timestamp,
+    ) -> GatewayReports<'_, RequestLoad> {
+        self.gather(state, now, |report| find(&report.requests, service, |load| load.service))
+    }
+
+    /// The traffic of the canary with this spec version.
+    pub fn canary(
+        &self,
+        state: &State,
+        service: ServiceId,
+        spec_version: u64,
+        now: Timestamp,
+    ) -> GatewayReports<'_, CanaryTraffic> {
+        self.gather(state, now, |report| {
+            find(&report.canaries, service, |traffic| traffic.service)
+                .filter(|traffic| traffic.spec_version == spec_version)
+        })
+    }
+
+    fn current(&self, node: NodeId, now: Timestamp) -> Option<&(Timestamp, LoadReport)> {
+        self.0.get(&node).filter(|(at, _)| is_current(*at, now))
+    }
+
+    fn gather<'a, T>(
+        &'a self,
+        state: &State,
+        now: Timestamp,
+        select: impl Fn(&'a LoadReport) -> Option<&'a T>,
+    ) -> GatewayReports<'a, T> {
+        let mut reports = GatewayReports { current: Vec::new(), missing: Vec::new() };
+        for node in state.nodes() {
+            let report = self.current(node.id, now);
+            match report.and_then(|(at, report)| Some((*at, select(report)?))) {
+                Some(entry) => reports.current.push(entry),
+                None if report.is_some_and(|(_, report)| report.has_no_gateway) => {}
+                None if node.status == NodeStatus::Ready => reports.missing.push(node.id),
+                None => {}
+            }
+        }
+        reports
+    }
+}
+
+fn is_current(arrival: Timestamp, now: Timestamp) -> bool {
+    now < arrival.after(REPORT_LIFETIME) && arrival < now.after(REPORT_LIFETIME)
+}
+
+fn find<T, K: Ord>(sorted: &[T], wanted: K, key: impl Fn(&T) -> K) -> Option<&T> {
+    sorted.get(sorted.binary_search_by_key(&wanted, key).ok()?)
+}

@@ -1,0 +1,88 @@
+//! What a node reports about the services that have a canary or are autoscaled.
+
+use crate::ids::{ServiceId, TaskId};
+use std::time::Duration;
+
+/// The upper bounds of the latency buckets, in milliseconds. One more bucket holds slower requests.
+pub const LATENCY_BOUNDS_MS: [u32; 13] = [1, 2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
+
+/// A number of requests for each latency bucket.
+pub type Histogram = [u64; LATENCY_BOUNDS_MS.len() + 1];
+
+/// A node's report, which replaces its previous one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LoadReport {
+    /// The node's tasks of autoscaled services.
+    pub cpu: Vec<CpuSample>,
+    /// Every autoscaled service in the table of the node's gateway.
+    pub requests: Vec<RequestLoad>,
+    /// Every service with a canary in that table.
+    pub canaries: Vec<CanaryTraffic>,
+    /// Whether the node runs no gateway and therefore receives no requests.
+    pub has_no_gateway: bool,
+}
+
+/// A task's latest CPU usage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CpuSample {
+    /// The task.
+    pub task: TaskId,
+    /// The average usage, in thousandths of a core.
+    pub millicores: u64,
+    /// How long before the report the measurement began.
+    pub window: Duration,
+}
+
+/// The requests for a service at one gateway.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RequestLoad {
+    /// The service.
+    pub service: ServiceId,
+    /// The period before the report that `started` and `errors` cover.
+    pub window: Duration,
+    /// The requests that were forwarded or queued.
+    pub started: u64,
+    /// The requests that failed or got a 5xx response.
+    pub errors: u64,
+    /// The requests in progress now, including queued ones and WebSockets.
+    pub open: u64,
+    /// The time since a request was last open, or else since the gateway began counting.
+    pub idle_for: Duration,
+    /// The client address of the latest request, if any.
+    pub last_client: String,
+}
+
+/// The traffic of a canary and its stable revision at one gateway.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CanaryTraffic {
+    /// The service.
+    pub service: ServiceId,
+    /// The canary's spec version.
+    pub spec_version: u64,
+    /// The traffic since the canary began.
+    pub total: Comparison,
+    /// The traffic of the last minute.
+    pub recent: Comparison,
+}
+
+/// The outcomes of both revisions during the same period.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Comparison {
+    /// The stable tasks' outcomes.
+    pub stable: Outcomes,
+    /// The canary tasks' outcomes.
+    pub canary: Outcomes,
+}
+
+/// How the attempts to forward a request to a revision's tasks ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Outcomes {
+    /// The responses, by the time until their headers.
+    pub responses: Histogram,
+    /// How many of the responses had a 5xx status.
+    pub server_errors: u64,
+    /// The attempts without a response that were the task's fault, even if a retry succeeded.
+    pub failed_attempts: u64,
+    /// The requests that clients abandoned, by how long they had waited after sending everything.
+    pub aborts: Histogram,
+}

@@ -1,0 +1,125 @@
+//! The leader's loop for decisions that depend on load: it collects the nodes' reports, judges canaries and scales
+//! services. It sleeps while no service uses either feature.
+
+use super::cluster::Cluster;
+use super::leader::{HeartbeatMonitor, wait_for_change};
+use crate::clock;
+use rswarm_control::autoscale::Autoscaler;
+use rswarm_control::canary;
+use rswarm_control::ids::{NodeId, ServiceId};
+use rswarm_control::load::{LoadReport, LoadReports};
+use rswarm_control::state::{Change, State};
+use rswarm_control::time::{Timestamp, WallTime};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+const EVALUATION_INTERVAL: Duration = Duration::from_secs(1);
+/// The most services that can wait to be woken. Gateways repeat their requests.
+const WAKE_REQUESTS_MAX: usize = 10_000;
+
+/// The load of the cluster, as far as this manager has learned it as leader.
+#[derive(Default)]
+pub struct LoadMonitor {
+    memory: Mutex<Memory>,
+    wake_requested: Notify,
+}
+
+#[derive(Default)]
+struct Memory {
+    reports: LoadReports,
+    autoscaler: Autoscaler,
+    /// The cluster time of the last evaluation.
+    cluster_time: Timestamp,
+    /// The services with a waiting request, and its client.
+    wake_requests: BTreeMap<ServiceId, String>,
+}
+
+impl LoadMonitor {
+    /// Replaces a node's report.
+    pub fn record(&self, node: NodeId, report: LoadReport) {
+        let mut memory = self.lock();
+        let now = clock::cluster_time_after(memory.cluster_time);
+        memory.reports.record(node, report, now);
+    }
+
+    /// Requests a task for an idle service.
+    pub fn wake(&self, service: ServiceId, client: String) {
+        let mut memory = self.lock();
+        if memory.wake_requests.len() < WAKE_REQUESTS_MAX {
+            memory.wake_requests.insert(service, client);
+        }
+        self.wake_requested.notify_one();
+    }
+
+    /// Reads the reports and the autoscaler's history.
+    pub fn inspect<T>(&self, read: impl FnOnce(&LoadReports, &Autoscaler) -> T) -> T {
+        let memory = self.lock();
+        read(&memory.reports, &memory.autoscaler)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Memory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Memory {
+    fn wake_services(&mut self, state: &State, now: Timestamp) -> Vec<Change> {
+        let requests = std::mem::take(&mut self.wake_requests).into_iter();
+        requests.filter_map(|(service, client)| self.autoscaler.wake(state, service, &client, now)).collect()
+    }
+
+    fn evaluate(&mut self, state: &State, now: Timestamp, wall: Option<WallTime>) -> Vec<Change> {
+        self.cluster_time = state.cluster_time();
+        self.reports.prune(now);
+        let mut changes = canary::evaluate(state, &self.reports, now);
+        if let Some(wall) = wall {
+            changes.extend(self.autoscaler.evaluate(state, &self.reports, now, wall));
+        }
+        changes
+    }
+}
+
+/// Runs for one term.
+pub(super) async fn run(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>) {
+    let monitor = cluster.load();
+    // Another leader may have scaled since this manager's last term.
+    monitor.lock().autoscaler = Autoscaler::default();
+    let mut due = Instant::now();
+    loop {
+        commit_each(&cluster, |state, now| monitor.lock().wake_services(state, now)).await;
+        if Instant::now() >= due {
+            let wall = heartbeats.wall_time(&cluster);
+            commit_each(&cluster, |state, now| monitor.lock().evaluate(state, now, wall)).await;
+            due = Instant::now() + EVALUATION_INTERVAL;
+        }
+        let next_evaluation = async {
+            tokio::time::sleep_until(due).await;
+            let state = cluster.state();
+            if state
+                .services()
+                .all(|service| service.autoscale.is_none() && service.traffic_split().is_none())
+            {
+                wait_for_change(&cluster, &state).await;
+            }
+        };
+        tokio::select! {
+            () = next_evaluation => {}
+            () = monitor.wake_requested.notified() => {}
+        }
+    }
+}
+
+/// Proposes decisions separately, so that a stale one does not hold up the others. The next evaluation repeats it.
+async fn commit_each(cluster: &Cluster, decide: impl FnOnce(&State, Timestamp) -> Vec<Change>) {
+    let state = cluster.state();
+    let now = clock::cluster_time_after(state.cluster_time());
+    for change in decide(&state, now) {
+        if let Err(error) = cluster.commit(vec![change], now).await {
+            tracing::debug!(%error, "cannot propose a canary or scaling decision");
+            return;
+        }
+    }
+}
