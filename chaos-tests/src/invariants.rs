@@ -190,6 +190,8 @@ invariants! {
     FAILURES_STOP = "failures stop updates",
         "An update with more failures than it allows replaces no further slot.",
         Check::Step(check_failures_stop_updates);
+    BAD_CANARY_IS_REJECTED = "bad canary is rejected",
+        "A revision that fails every request never gets beyond its canary.", Check::Harness;
     PLAN_IS_FIXPOINT = "plan is a fixpoint",
         "A plan can be applied to the state it was computed from, and leaves nothing to plan.", Check::Harness;
     INCREMENTAL_PLAN_MATCHES = "memory matters not",
@@ -326,14 +328,15 @@ fn check_one_desired_task(view: &ClusterView<'_>) -> CheckResult {
     Ok(())
 }
 
-/// Whether two tasks may share a slot: one replaces the other, and their service uses or has used start-first
-/// order. The reason for the replacement (a spec change or a drained node) may have changed since.
+/// Whether two tasks may share a slot: one replaces the other, and their service uses a canary, or uses or has used
+/// start-first order. The reason for the replacement (a spec change or a drained node) may have changed since.
 fn may_overlap(state: &State, one: TaskId, other: TaskId) -> bool {
     let (Some(one), Some(_)) = (state.task(one), state.task(other)) else { return true };
     let Some(service) = state.service(one.service) else { return true };
     let specs = service.previous.iter().map(|revision| &revision.spec).chain([&service.spec]);
     let mut update_configs = specs.flat_map(|spec| [&spec.update, &spec.rollback]);
-    update_configs.any(|config| config.order == UpdateOrder::StartFirst)
+    service.spec.strategy.is_some_and(|it| it.canary.is_some())
+        || update_configs.any(|config| config.order == UpdateOrder::StartFirst)
 }
 
 fn is_lost(state: &State, task: &Task) -> bool {
@@ -431,7 +434,7 @@ fn check_addresses(state: &State) -> CheckResult {
     let of_tasks =
         tasks.flat_map(|task| task.addresses.iter().map(|(network, at)| (*network, *at, task.name())));
     let of_services = state.services().flat_map(|service| {
-        service.endpoint.vips.iter().map(|(network, at)| (*network, *at, service.spec.name.clone()))
+        service.endpoint.all_vips().map(|(network, at)| (*network, *at, service.spec.name.clone()))
     });
     let of_gateways =
         state.gateway_addresses().map(|(node, network, at)| (network, at, format!("the gateway of {node}")));
@@ -589,7 +592,7 @@ fn check_converged(view: &ClusterView<'_>) -> CheckResult {
         for task in state.tasks_of(service.id).filter(|task| task.desired != Desired::Remove) {
             slots.entry(task.slot).or_default().push(task);
         }
-        match service.spec.mode {
+        match service.effective_mode() {
             Mode::Replicated { replicas } if slots.len() != replicas as usize => {
                 return fail(format!("{name} has {} slots, not {replicas}", slots.len()));
             }
@@ -726,7 +729,7 @@ fn check_blocked_service(state: &State, service: &Service) -> CheckResult {
         let tasks = state.tasks_of(other.id).filter(|task| task.is_serving() && task.is_wanted());
         let slots: BTreeSet<Slot> =
             tasks.filter(|task| !is_lost(state, task)).map(|task| task.slot).collect();
-        Some(slots.len() >= other.spec.mode.replicas()? as usize)
+        Some(slots.len() >= other.effective_mode().replicas()? as usize)
     };
     let mut others = service.spec.depends_on.iter();
     match others.all(|(name, condition)| *condition != Condition::Completed && runs(name) == Some(true)) {

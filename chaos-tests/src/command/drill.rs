@@ -182,8 +182,10 @@ fn soak(run: &Run, minutes: u64, out: &mut impl Write) -> Result<ExitCode> {
     let (last, pairs, operations) = (find(LAST)?, find(PAIRS.0)?, find(OPERATIONS.0)?);
     let lab = run.open(last.nodes, last.managers, None)?;
     // Drills that limit the disk or destroy the cluster need a lab of their own.
-    let drills: Vec<&Drill> =
-        drill::ALL.iter().filter(|drill| drill.disk.is_none() && !drill.destroys_lab).collect();
+    let drills: Vec<&Drill> = drill::ALL
+        .iter()
+        .filter(|drill| drill.disk.is_none() && !drill.destroys_lab && (drill.check_programs)().is_ok())
+        .collect();
     eprintln!("soak, seed {seed}, for {minutes} min");
     let (mut reports, mut trials, mut is_last) = (Vec::new(), Trials::default(), false);
     for iteration in 0_u64.. {

@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use super::phases::DrillContext;
 use super::{
     DEFAULT_LOAD, Drill, backups, clocks, containers, disks, http_updates, joins, machines, operations,
-    overlap, roots, stalls, updates, volumes,
+    overlap, releases, roots, stalls, updates, volumes,
 };
 
 /// Most drills run on three managers and two workers, with the default load.
@@ -276,6 +276,17 @@ pub const ALL: &[Drill] = &[
             the_leader,
             http_updates::updates,
         )
+    },
+    Drill {
+        nodes: 3,
+        check_programs: releases::check_programs,
+        ..drill(
+            "bad-release",
+            "A pushed commit that returns errors is rolled back and the service scales up, while the load triples and the leader is killed.",
+            the_leader,
+            releases::bad_release,
+        )
+        .needs_namespaces("it serves a git repository in the lab's network")
     },
     Drill {
         nodes: 4,

@@ -20,6 +20,7 @@ mod machines;
 mod operations;
 mod overlap;
 mod phases;
+mod releases;
 mod requests;
 mod result;
 mod roots;

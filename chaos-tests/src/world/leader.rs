@@ -40,6 +40,7 @@ pub(super) struct Leadership {
     pub is_ready: bool,
     pub heartbeats: Heartbeats,
     control_loop: ControlLoop,
+    pub load: super::delivery::LoadMemory,
     pub tickets: BTreeMap<u64, Ticket>,
     pub sessions: BTreeMap<NodeId, NodeSession>,
     reports: BTreeMap<(TaskId, NodeId), Report>,
@@ -66,6 +67,7 @@ pub(super) enum Ticket {
     Reconcile,
     ProposeReports,
     VolumeReport,
+    Delivery,
     Open { stream: u64, node: NodeId, tries: u32, epoch: u64 },
     User { request: u64, response: RequestResult },
     CertificateReport { node: NodeId },
@@ -147,6 +149,7 @@ impl World {
                 Ticket::Reconcile
                 | Ticket::ProposeReports
                 | Ticket::VolumeReport
+                | Ticket::Delivery
                 | Ticket::CertificateReport { .. }
                 | Ticket::Order { .. } => {}
             }
@@ -329,7 +332,7 @@ impl World {
         let Some(leadership) = self.machines[m].leadership.as_mut() else { return };
         let term = leadership.term;
         match leadership.tickets.remove(&ticket) {
-            None | Some(Ticket::VolumeReport) => {}
+            None | Some(Ticket::VolumeReport | Ticket::Delivery) => {}
             Some(Ticket::Reconcile) => {
                 leadership.reconciling = false;
                 self.schedule_reconcile(m);

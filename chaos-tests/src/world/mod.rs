@@ -8,6 +8,7 @@ mod certificate_checks;
 mod clocks;
 mod contents;
 mod credentials;
+mod delivery;
 mod drill;
 mod faults;
 mod http;
@@ -289,6 +290,8 @@ enum Event {
     Schedules,
     /// A backup makes progress.
     Backup,
+    /// The synced stack serves requests for a second, and leaders decide about it.
+    Delivery,
     /// A clock is stepped.
     Clock,
     /// NTP corrects the clock of a machine that has booted.
@@ -322,6 +325,7 @@ pub(crate) struct World {
     operator: operations::Operator,
     http: Option<http::Http>,
     schedules: schedules::Schedules,
+    delivery: delivery::Delivery,
     /// The random generator for clock errors of hours.
     clocks: Option<Rng>,
     /// For how long all machines were off, in milliseconds.
@@ -386,6 +390,7 @@ impl World {
             self.schedule(20, Event::Certificates);
         }
         self.start_schedules();
+        self.start_delivery();
         self.clocks = clocks::fault_rng(self.seed, &self.options);
         if self.clocks.is_some() {
             self.schedule(1_000, Event::Clock);
@@ -531,6 +536,7 @@ impl World {
             Event::Order { m, term, host } => self.order(m, term, host),
             Event::Schedules => self.record_action(Self::change_schedules),
             Event::Backup => self.poll_backup(),
+            Event::Delivery => self.tick_delivery(),
             Event::Clock => self.record_action(Self::set_clock),
             Event::TimeServer { m, power } => self.correct_clock(m, power),
         }
@@ -635,7 +641,7 @@ impl World {
                 format!("m{m} is running but its node is not ready: {agent}"),
             ));
         }
-        if let Some(message) = self.pending_operation() {
+        if let Some(message) = self.pending_operation().or_else(|| self.pending_delivery()) {
             return Some((invariants::CONVERGES_IN_TIME, message));
         }
         if let Some(message) = self.payload_mismatch(&failing_services) {

@@ -244,7 +244,11 @@ impl World {
         }
         let state = self.log.committed_state.clone();
         // Volume moves are not simulated, so the service with a volume keeps its spec.
-        let services: Vec<_> = state.services().filter(|it| it.spec.name != DATABASE).cloned().collect();
+        let services: Vec<_> = state
+            .services()
+            .filter(|it| it.spec.name != DATABASE && !it.spec.name.starts_with(super::delivery::STACK))
+            .cloned()
+            .collect();
         let chosen = services.get(self.rng.below(services.len() as u64) as usize).cloned();
         let name = chosen.as_ref().map(|service| service.spec.name.clone());
         let roll = self.rng.below(100);
@@ -393,6 +397,7 @@ impl World {
                 delay: Duration::from_millis(self.rng.between(0, 5_000)),
                 max_attempts: self.rng.percent(50).then_some(u32::try_from(self.rng.below(4)).unwrap_or(0)),
                 window: Duration::from_secs(self.rng.pick(&[0, 0, 30]).unwrap_or(0)),
+                in_place: false,
             };
         }
         if self.rng.percent(20) {
@@ -468,6 +473,7 @@ impl World {
             depends_on: Default::default(),
             optional_dependencies: Default::default(),
             scheduling: None,
+            strategy: None,
             defaults: Default::default(),
             spelling: None,
         }

@@ -72,6 +72,9 @@ pub struct Demo {
     /// Return 503 from /healthz from the start
     #[arg(long)]
     unhealthy: bool,
+    /// The HTTP status of GET /, to simulate a bad release
+    #[arg(long, value_name = "CODE", default_value = "200")]
+    status: StatusCode,
     /// Wait before listening, to simulate a slow start
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     start_delay: Option<Duration>,
@@ -100,6 +103,7 @@ impl Demo {
 /// State that requests can change.
 #[derive(Default)]
 struct State {
+    status: StatusCode,
     is_unhealthy: AtomicBool,
     is_hanging: AtomicBool,
     allocated_memory: Mutex<Vec<Vec<u8>>>,
@@ -124,7 +128,8 @@ async fn serve(options: Demo) -> io::Result<ExitCode> {
         _ = interrupt.recv() => return Ok(ExitCode::SUCCESS),
     }
 
-    let state = Arc::new(State { rows_path: options.rows.clone(), ..State::default() });
+    let state =
+        Arc::new(State { status: options.status, rows_path: options.rows.clone(), ..State::default() });
     state.is_unhealthy.store(options.unhealthy, Ordering::Relaxed);
     let stop = CancellationToken::new();
     let web = listen(options.port).await?;
@@ -312,7 +317,9 @@ async fn handle(
             let accepts = request.headers().get(header::ACCEPT).and_then(|value| value.to_str().ok());
             let wants_json =
                 query("json").is_some() || accepts.is_some_and(|value| value.contains("application/json"));
-            identity_response(client.ip(), own.map(|own| own.ip()), wants_json)
+            let mut response = identity_response(client.ip(), own.map(|own| own.ip()), wants_json);
+            *response.status_mut() = state.status;
+            response
         }
         "/healthz" if state.is_unhealthy.load(Ordering::Relaxed) => {
             text_response(StatusCode::SERVICE_UNAVAILABLE, "unhealthy\n")
