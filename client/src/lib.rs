@@ -19,13 +19,16 @@ pub use error::Error;
 pub use retrying_channel::{RetryingChannel, SharedResponseAge};
 
 use bytes::Bytes;
+use rswarm_control::model::GitSync;
 use rswarm_control::model::{BackupPolicy, CronJob, local_name};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::accounts_client::AccountsClient;
 use rswarm_proto::v1::audit_client::AuditClient;
 use rswarm_proto::v1::autolock_client::AutolockClient;
+use rswarm_proto::v1::autoscaling_client::AutoscalingClient;
 use rswarm_proto::v1::backups_client::BackupsClient;
 use rswarm_proto::v1::builds_client::BuildsClient;
+use rswarm_proto::v1::canaries_client::CanariesClient;
 use rswarm_proto::v1::containers_client::ContainersClient;
 use rswarm_proto::v1::control_client::ControlClient;
 use rswarm_proto::v1::cron_jobs_client::CronJobsClient;
@@ -37,6 +40,7 @@ use rswarm_proto::v1::manager_lock_client::ManagerLockClient;
 use rswarm_proto::v1::namespaces_client::NamespacesClient;
 use rswarm_proto::v1::network_shares_client::NetworkSharesClient;
 use rswarm_proto::v1::registries_client::RegistriesClient;
+use rswarm_proto::v1::syncs_client::SyncsClient;
 use rswarm_proto::v1::tasks_client::TasksClient;
 use rswarm_proto::v1::uploads_client::UploadsClient;
 use rswarm_proto::windows;
@@ -65,6 +69,8 @@ pub struct Client {
     pub audit: AuditClient<Connection>,
     /// The unlock key.
     pub autolock: AutolockClient<RetryingChannel>,
+    /// Autoscaling of services.
+    pub autoscaling: AutoscalingClient<RetryingChannel>,
     /// Unlocking this manager.
     pub manager_lock: ManagerLockClient<Connection>,
     /// Logins of users.
@@ -80,8 +86,12 @@ pub struct Client {
     pub containers: ContainersClient<Connection>,
     /// The cluster's objects.
     pub control: ControlClient<RetryingChannel>,
+    /// Canaries.
+    pub canaries: CanariesClient<RetryingChannel>,
     /// Cron jobs.
     pub cron: CronJobsClient<RetryingChannel>,
+    /// Deployment from git.
+    pub syncs: SyncsClient<RetryingChannel>,
     /// The cluster's events.
     pub events: EventLogClient<Connection>,
     /// Explanations of the cluster's state.
@@ -135,6 +145,7 @@ fn build_clients(channel: Connection, ages: Option<SharedResponseAge>, may_be_ma
         accounts: AccountsClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         audit: AuditClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         manager_lock: ManagerLockClient::new(channel.clone()),
+        autoscaling: AutoscalingClient::new(retrying.clone()),
         autolock: AutolockClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         login: LoginClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         namespaces: NamespacesClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
@@ -144,6 +155,8 @@ fn build_clients(channel: Connection, ages: Option<SharedResponseAge>, may_be_ma
         builds: BuildsClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         containers: ContainersClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         control: ControlClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
+        canaries: CanariesClient::new(retrying.clone()),
+        syncs: SyncsClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         cron: CronJobsClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         local: LocalClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         events: EventLogClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
@@ -208,6 +221,18 @@ impl Client {
     pub fn services(&mut self, services: &[String]) -> ResponseFuture<'_, pb::ListServicesResponse> {
         let request = pb::ListServicesRequest { services: services.to_vec(), ..Default::default() };
         Box::pin(async move { Ok(self.control.list_services(request).await?.into_inner()) })
+    }
+
+    /// The sync with this name, or all syncs if it is empty.
+    pub fn git_syncs(&mut self, name: &str) -> ResponseFuture<'_, Vec<GitSync>> {
+        let request = pb::SyncRequest { name: name.to_owned() };
+        Box::pin(async move { decode_all(self.syncs.list_syncs(request).await?.into_inner().syncs) })
+    }
+
+    /// The sync with this name.
+    pub async fn git_sync(&mut self, name: &str) -> Result<GitSync> {
+        let found = self.git_syncs(name).await?.pop().filter(|_| !name.is_empty());
+        found.ok_or_else(|| Error::new(Code::NotFound, format!("there is no sync `{name}`")))
     }
 
     /// All cron jobs.

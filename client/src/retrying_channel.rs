@@ -25,12 +25,15 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The gRPC services whose calls are retried. Each of their requests is a single message.
-const RETRIED_SERVICES: [&str; 7] = [
+const RETRIED_SERVICES: &[&str] = &[
     "/rswarm.v1.Autolock/",
+    "/rswarm.v1.Autoscaling/",
     "/rswarm.v1.Accounts/",
     "/rswarm.v1.Namespaces/",
     "/rswarm.v1.NetworkShares/",
     "/rswarm.v1.Control/",
+    "/rswarm.v1.Canaries/",
+    "/rswarm.v1.Syncs/",
     "/rswarm.v1.CronJobs/",
     "/rswarm.v1.Backups/",
 ];

@@ -19,7 +19,12 @@ pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
     warnings.extend(api_programs::full_access_warning(state, service));
     warnings.extend(conditions::unenforced_limit_warnings(state, service));
     warnings.extend(unknown_address_warnings(state, service));
+    warnings.extend(state.service(service).and_then(|it| crate::autoscale::warning(it)));
+    warnings.extend(
+        state.service(service).and_then(|it| crate::sync::drift_warning(state, it.declaration.as_ref())),
+    );
     warnings.extend(paused_nodes_warning(state, service));
+    warnings.extend(state.service(service).into_iter().flat_map(|it| crate::canary::warnings(state, it)));
     warnings.extend(route_status::service_warnings(state, service));
     warnings.extend(state.service(service).into_iter().flat_map(|it| crate::namespaces::warnings(state, it)));
     warnings
@@ -31,6 +36,9 @@ pub fn cron_job_warnings(state: &State, name: &str) -> Vec<String> {
         return Vec::new();
     };
     let mut warnings = Vec::from_iter(unschedulable::global_service_reasons(&state, run));
+    warnings.extend(
+        state.cron_job(name).and_then(|it| crate::sync::drift_warning(&state, it.declaration.as_ref())),
+    );
     warnings.extend(api_programs::missing_role_warning(&state, run));
     warnings.extend(api_programs::full_access_warning(&state, run));
     warnings.extend(conditions::unenforced_limit_warnings(&state, run));

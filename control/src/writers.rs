@@ -57,9 +57,20 @@ fn volumes(spec: &TaskSpec) -> impl Iterator<Item = WritableVolume<'_>> {
     })
 }
 
+/// The name of a writable volume that a task passes on to its successor, if it has one.
+pub(crate) fn persistent_volume(spec: &TaskSpec) -> Option<&str> {
+    volumes(spec).find(|volume| !volume.is_per_task_volume()).map(|volume| volume.name)
+}
+
 /// Whether two tasks of one slot may write to the same volume if they run on the same node.
 pub(crate) fn may_share_volume(one: &TaskSpec, other: &TaskSpec) -> bool {
     volumes(one).any(|mine| volumes(other).any(|its| mine.may_be_same_volume(&its)))
+}
+
+/// A volume to which all replicas would write, apart from uploaded files.
+pub(crate) fn volume_shared_by_replicas(spec: &TaskSpec) -> Option<&str> {
+    let mut shared = volumes(spec).filter(|it| !it.is_per_slot_volume()).map(|it| it.name);
+    shared.find(|name| !crate::uploads::spec_uploads(spec).any(|(uploaded, _)| uploaded == *name))
 }
 
 /// Warnings about other tasks that may write to the same files as the tasks of a service.
@@ -68,7 +79,7 @@ pub fn shared_write_warnings(state: &State, service: ServiceId) -> Vec<String> {
     let mut warnings = Vec::new();
     for volume in volumes(&service.spec.task) {
         let name = volume.name;
-        let several = matches!(service.spec.mode, Mode::Replicated { replicas } if replicas > 1);
+        let several = matches!(service.peak_mode(), Mode::Replicated { replicas } if replicas > 1);
         let is_uploaded =
             crate::uploads::spec_uploads(&service.spec.task).any(|(uploaded, _)| uploaded == name);
         if several

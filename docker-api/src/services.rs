@@ -149,12 +149,21 @@ pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure>
             };
             let updated = client.control.update_service(request).await?.into_inner();
             api.shared.no_op_updates.record_update(&before);
-            [warnings, updated.warnings].concat()
+            [warnings, updated.warnings, Vec::from_iter(ignored_count_warning(&before, &spec))].concat()
         }
         "previous" => roll_back(&mut client, &before, version).await?,
         other => return Err(Failure::invalid(format!("invalid value of rollback: '{other}'"))),
     };
     Ok(Reply::json(&json!({ "Warnings": escape_all(&warnings) })))
+}
+
+/// A redeployment cannot be told apart from scaling to the count in the spec, nor scaling an idle service to zero from
+/// any other update.
+fn ignored_count_warning(before: &Service, spec: &ServiceSpec) -> Option<String> {
+    let (name, current, requested) = (&spec.name, before.autoscale.as_ref()?.replicas, spec.mode.replicas()?);
+    (before.ignores_replicas(requested) && (requested != current || before.is_idle())).then(|| {
+        format!("{name} is autoscaled and keeps its count of {current}; to override that, run `rswarm service scale {name}={requested}`")
+    })
 }
 
 pub(crate) async fn remove(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
@@ -285,6 +294,7 @@ mod tests {
             declaration: None,
             held: false,
             run_of: None,
+            autoscale: None,
             pins_host_paths: false,
             pending: None,
             rollout: Default::default(),

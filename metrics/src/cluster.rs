@@ -17,6 +17,7 @@ pub(super) struct Cluster {
     pub(super) status: pb::StatusResponse,
     pub(super) services: pb::ListServicesResponse,
     pub(super) tasks: Vec<pb::Task>,
+    pub(super) syncs: Vec<rswarm_control::model::GitSync>,
     pub(super) cron_jobs: Vec<CronJob>,
     pub(super) backups: BackupPolicies,
     pub(super) namespaces: Vec<pb::NamespaceStatus>,
@@ -67,6 +68,8 @@ impl Cluster {
     pub(super) fn add(&self, text: &mut TextEncoder, now_ms: u64) {
         self.add_services(text, now_ms);
         self.add_nodes(text);
+        super::autoscale::add(text, &self.services.services);
+        super::syncs::add(text, &self.syncs);
         schedules::add_cron_jobs(text, &self.cron_jobs);
         schedules::add_backups(text, &self.backups);
         namespaces::add_quotas(text, &self.namespaces);
@@ -131,6 +134,19 @@ impl Cluster {
             (Labels::single("service", name).with("state", update_name(state)), 1.0)
         });
         text.add(Kind::Gauge, "rswarm_service_update", "The state of each service's last update.", updates);
+        let canaries = self.services().filter_map(|(name, service, _)| {
+            let canary = service.update_status.as_ref()?.canary.as_ref()?;
+            let weight = f64::from(canary.config.as_ref()?.weight) / 100.0;
+            let (phase, weight) = match canary.phase() {
+                pb::CanaryPhase::Starting => ("starting", weight),
+                pb::CanaryPhase::Analyzing => ("analyzing", weight),
+                pb::CanaryPhase::Inconclusive => ("inconclusive", weight),
+                pb::CanaryPhase::Standby => ("standby", 1.0),
+                pb::CanaryPhase::Promoted | pb::CanaryPhase::Unspecified => return None,
+            };
+            Some((Labels::single("service", name).with("phase", phase), weight))
+        });
+        text.add(Kind::Gauge, "rswarm_service_canary_ratio", "Each canary's share of the traffic.", canaries);
         let count = self.services.services.len() as f64;
         text.add_one(Kind::Untyped, "swarm_manager_services_total", "Services.", count);
         let mut states: BTreeMap<&str, u32> = BTreeMap::new();

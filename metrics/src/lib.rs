@@ -4,6 +4,7 @@
 //! Metrics are only collected on request. Each node reports its own metrics, and the leader also reports cluster
 //! metrics. This crate deliberately keeps no history.
 
+mod autoscale;
 mod cluster;
 mod containers;
 pub mod discovery;
@@ -13,6 +14,7 @@ mod machine;
 mod namespaces;
 mod otlp;
 mod schedules;
+mod syncs;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -152,10 +154,11 @@ async fn fetch_cluster(client: &mut Client) -> Option<Cluster> {
         rswarm_client::lists::remove_runs(&mut services);
         let tasks = pb::ListTasksRequest { brief: true, ..Default::default() };
         let tasks = client.tasks(tasks).await?.tasks;
+        let syncs = client.git_syncs("").await?;
         let (cron_jobs, backups) = (client.cron_jobs().await?, client.backup_policies().await?);
         let namespaces = client.namespaces.list_namespaces(pb::ListNamespacesRequest::default()).await?;
         let namespaces = namespaces.into_inner().namespaces;
-        Ok::<_, rswarm_client::Error>(Cluster { status, services, tasks, cron_jobs, backups, namespaces })
+        Ok::<_, rswarm_client::Error>(Cluster { status, services, tasks, syncs, cron_jobs, backups, namespaces })
     };
     match timeout(CLUSTER_TIMEOUT, requested).await {
         Ok(Ok(cluster)) => Some(cluster),

@@ -77,6 +77,7 @@ fn message_level(path: &str, message: &[u8]) -> Option<u32> {
             let has_options = renews
                 || has_addresses
                 || !set.cron_jobs.is_empty()
+                || !set.autoscale.is_empty()
                 || !set.backups.is_empty()
                 || !set.recreates.is_empty()
                 || set.ignores_dependencies

@@ -116,7 +116,7 @@ impl ModeArg {
 pub struct CommonOptions {
     /// Number of tasks; in a replicated job, the number that must complete [default: 1]
     #[arg(long, value_name = "N")]
-    replicas: Option<u32>,
+    pub(super) replicas: Option<u32>,
     /// Maximum concurrent tasks of a replicated job; 0 for no limit [default: 0]
     #[arg(long, value_name = "M")]
     max_concurrent: Option<u32>,
@@ -147,6 +147,9 @@ pub struct CommonOptions {
     /// Window in which restarts are counted; 0 for no limit [default: 0s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     restart_window: Option<Duration>,
+    /// Restart an exited container on its node instead of replacing the task; this works without the managers
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    restart_in_place: Option<bool>,
     /// What to do with a task whose node is lost [default: replace; with a volume: wait]. Changing this to replace
     /// moves a waiting task immediately, with an empty volume
     #[arg(long, value_enum)]
@@ -183,6 +186,8 @@ pub struct CommonOptions {
     #[command(flatten)]
     replacement: super::update_flags::ReplacementOptions,
     #[command(flatten)]
+    ordering: super::strategy::OrderOptions,
+    #[command(flatten)]
     endpoint_options: super::endpoint_flags::EndpointOptions,
 }
 
@@ -199,6 +204,7 @@ impl CommonOptions {
     pub fn apply(self, spec: &mut ServiceSpec) -> Result<(), Failure> {
         self.scheduling.apply(spec);
         self.replacement.apply(spec);
+        self.ordering.apply(spec)?;
         self.endpoint_options.apply(&mut spec.endpoint);
         spec.labels.extend(self.api.map(|role| (API_LABEL.to_owned(), role)));
         if let Some(replicas) = self.replicas
@@ -246,6 +252,7 @@ impl CommonOptions {
         let attempts = self.restart_max_attempts.map(|max| Some(max).filter(|max| *max > 0));
         set(&mut task.restart.max_attempts, attempts);
         set(&mut task.restart.window, self.restart_window);
+        set(&mut task.restart.in_place, self.restart_in_place);
         let loss = self.on_node_loss.map(|loss| match loss {
             LossArg::Replace => OnNodeLoss::Replace,
             LossArg::Fence => OnNodeLoss::Fence,

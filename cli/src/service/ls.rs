@@ -116,7 +116,7 @@ fn table_row(service: &Service, status: Option<&pb::ServiceStatus>, routes: &[pb
 /// Running and desired tasks: `3/3`, `3/3 (max 1 per node)`, or for a job `2/2 (1/5 completed)`.
 fn format_replicas(service: &Service, status: Option<&pb::ServiceStatus>) -> String {
     let unknown =
-        pb::ServiceStatus { desired: service.spec.mode.replicas().unwrap_or(0), ..Default::default() };
+        pb::ServiceStatus { desired: service.effective_mode().replicas().unwrap_or(0), ..Default::default() };
     let pb::ServiceStatus { running, desired, completed, total } = *status.unwrap_or(&unknown);
     match service.spec.task.placement.max_per_node {
         _ if service.spec.mode.is_job() => format!("{running}/{desired} ({completed}/{total} completed)"),

@@ -2,6 +2,7 @@
 
 pub mod anonymous;
 pub mod apply_plan;
+pub mod autoscale;
 pub mod content_flags;
 pub mod create;
 pub mod dependencies;
@@ -16,6 +17,7 @@ pub mod inspect;
 pub mod logs;
 pub mod ls;
 pub mod placement;
+mod pod_flags;
 pub mod profile;
 pub mod ps;
 pub mod rebalance;
@@ -27,6 +29,7 @@ pub mod rm;
 pub mod scale;
 mod scheduling;
 pub mod security;
+pub mod strategy;
 pub mod update;
 pub mod update_flags;
 pub mod wait;
@@ -41,6 +44,8 @@ group! {
         Inspect(inspect::Inspect),
         Update(update::Update),
         Scale(scale::Scale),
+        Autoscale(autoscale::Autoscale),
+        Promote(strategy::Promote),
         Rollback(revisions::Rollback),
         ApplyPlan(apply_plan::ApplyPlan),
         History(revisions::History),

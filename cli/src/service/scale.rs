@@ -15,6 +15,9 @@ pub struct Scale {
     /// Services and their replica counts
     #[arg(required = true, value_name = "SERVICE=REPLICAS")]
     targets: Vec<ScaleTarget>,
+    /// Start the added slots of an ordered service with empty volumes
+    #[arg(long)]
+    fresh: bool,
     #[command(flatten)]
     dry: DryRun,
     #[command(flatten)]
@@ -55,12 +58,20 @@ impl Scale {
                 let rejected = Failure::general(format!("cannot scale `{name}`: {why}"));
                 return Err(rejected.with_help("choose its nodes with --constraint-add").into());
             }
+            if self.fresh {
+                spec.strategy.get_or_insert_default().once.resets_volumes = true;
+            }
             if self.dry.is_enabled() {
+                super::autoscale::check_dry_run(&service, Some(*replicas))?;
                 let request = build_request(&service, &spec);
                 let rehearsed = self.dry.print_plan(cx, &mut client, What::UpdateService(request)).await;
                 return rehearsed.with_context(what);
             }
-            let updated = send(&mut client, &service, &spec).await.with_context(what)?;
+            let updated = match service.autoscale {
+                Some(_) => super::autoscale::scale(&mut client, &service, *replicas).await,
+                None => send(&mut client, &service, &spec).await,
+            };
+            let updated = updated.with_context(what)?;
             cx.print_warnings(&updated.warnings)?;
             writeln!(cx.out, "{name} scaled to {replicas}")?;
             scaled.push((name.clone(), updated));

@@ -26,7 +26,7 @@ pub(super) fn verified(caller: &Caller) -> Option<String> {
         IdentityKind::Socket | IdentityKind::Anonymous => None,
         IdentityKind::Service if caller.is_cluster_admin() => None,
         IdentityKind::User => Some(format!("{} {VERIFIED_SUFFIX}", identity.name)),
-        IdentityKind::Token | IdentityKind::Service | IdentityKind::Node => {
+        IdentityKind::Token | IdentityKind::Service | IdentityKind::Sync | IdentityKind::Node => {
             Some(format!("{identity} {VERIFIED_SUFFIX}"))
         }
     }
@@ -41,6 +41,7 @@ pub(super) fn set(changes: &mut [Change], name: &str) {
             Change::SetPending { pending: Some(pending), .. } if pending.author.is_empty() => {
                 &mut pending.author
             }
+            Change::SetReplicas { author: Some(author), .. } => author,
             Change::AddRelease(release) => &mut release.author,
             _ => continue,
         });

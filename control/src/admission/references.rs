@@ -109,6 +109,7 @@ pub(super) fn qualify_set(state: &State, set: &DeclaredSet) -> Result<DeclaredSe
     set.keep = confine_services(namespace, &set.keep)?;
     set.recreates = confine_services(namespace, &set.recreates)?;
     set.cron_jobs = confine_keys(namespace, "cron job", set.cron_jobs)?;
+    set.autoscale = confine_keys(namespace, "service", set.autoscale)?;
     set.backups = confine_keys(namespace, "volume", set.backups)?;
     for (volume, spec) in &mut set.backups {
         *spec = qualify_backup(volume, spec)?;

@@ -59,6 +59,7 @@ pub(super) fn create(
         rollout: Rollout::default(),
         pending: None,
         run_of: None,
+        autoscale: None,
     };
     Ok((vec![Change::CreateService(Box::new(service))], RequestResult::Service(id)))
 }
@@ -107,6 +108,10 @@ pub(super) fn scale(state: &State, text: &str, replicas: u32) -> AdmissionResult
     }
     validate::check_service(&spec)?;
     addresses::validate(&spec)?;
+    if service.autoscale.is_some() {
+        let change = super::autoscale::manual_count(&service, &[], replicas);
+        return Ok((vec![change], RequestResult::Service(service.id)));
+    }
     update_spec(state, &service, spec)
 }
 
@@ -120,6 +125,9 @@ pub(super) fn remove(state: &State, text: &str) -> AdmissionResult {
 pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> AdmissionResult {
     let service = find_service(state, text)?;
     let name = &service.spec.name;
+    if to.is_none() {
+        super::strategy::check_rollback(&service)?;
+    }
     let former = match to {
         None => service.previous.last().ok_or_else(|| {
             Rejection::FailedPrecondition(format!("service {name} does not have a previous spec"))
@@ -157,6 +165,7 @@ pub(super) fn pause(state: &State, text: &str, pause: bool) -> AdmissionResult {
     let rejected = |what: &str| Err(Rejection::FailedPrecondition(format!("service {name} is not {what}")));
     let Some(status) = service.update_status.clone() else { return rejected("being updated") };
     let (now, message) = match (status.state, pause) {
+        _ if service.active_canary().is_some() => return super::strategy::undecided(&service),
         (UpdateState::Updating, true) => (UpdateState::Paused, "update paused by request"),
         (UpdateState::RollbackStarted, true) => (UpdateState::RollbackPaused, "rollback paused by request"),
         (UpdateState::Paused, false) => (UpdateState::Updating, "update in progress"),
@@ -226,6 +235,7 @@ pub(super) fn complete_spec(
     content::resolve_files(state, &mut spec)?;
     api_socket::assign_api_sockets(state, &mut spec, before)?;
     crate::namespaces::apply_defaults(state, &mut spec, before);
+    super::strategy::complete(state, &mut spec, before)?;
     validate::check_service(&spec)?;
     addresses::validate(&spec)?;
     support::check_spec_supported(state, &spec, before)?;

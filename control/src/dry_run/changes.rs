@@ -1,5 +1,6 @@
 //! The human-readable diff of a dry run: by object, under Compose's keys, and without defaults or secret values.
 
+use super::autoscale::with_entries;
 use super::compose_keys::{self, SettingEntry};
 use super::difference::Difference;
 use crate::model::{ContainerSpec, CronSpec, Declaration, Network, RestartCondition, ServiceSpec};
@@ -85,11 +86,14 @@ fn service_changes(before: &State, after: &State, name: &str) -> (ChangeKind, Op
     let entries = |state, spec: &ServiceSpec| compose_keys::service_entries(state, spec, owner, &secrets);
     let Some(old) = old else {
         let defaults = entries(after, &default_spec(name, new.declaration.as_ref()));
-        return (ChangeKind::Add, Some(additions(&defaults, &entries(after, &new.spec))));
+        return (ChangeKind::Add, Some(additions(&defaults, &with_entries(entries(after, &new.spec), new))));
     };
     (
         ChangeKind::Change,
-        Some(compare(&entries(before, old.desired_spec()), &entries(after, new.desired_spec()))),
+        Some(compare(
+            &with_entries(entries(before, old.desired_spec()), old),
+            &with_entries(entries(after, new.desired_spec()), new),
+        )),
     )
 }
 

@@ -48,6 +48,15 @@ impl Explainer<'_> {
         if let Some(status) = &service.update_status {
             explanation.facts.push(("Update", update(status)));
         }
+        if let Some((ordering, stable)) =
+            service.ordering().zip(service.stable()).filter(|_| service.spec.is_partitioned())
+        {
+            let (slot, revision) = (ordering.update_from_slot, stable.revision);
+            explanation.facts.push((
+                "Order",
+                format!("slots below {slot} stay on revision {revision} (--update-from-slot)"),
+            ));
+        }
         explanation.facts.extend(self.priority_facts(service.id, None));
         let decision = self.state.tasks_of(service.id).find_map(|task| self.lost_node_advice(task));
         explanation.facts.extend(decision.map(|advice| ("What to do", advice)));
@@ -55,6 +64,7 @@ impl Explainer<'_> {
         explanation.facts.extend(self.describe_replaced_tasks(replaced));
         explanation.waits = truncate_waits(self.service_waits(service));
         explanation.history = self.service_history(service);
+        super::autoscale::add(service, &mut explanation);
         explanation
     }
 
@@ -80,8 +90,11 @@ impl Explainer<'_> {
             });
         }
         for hold in self.waits_for_subject(WaitSubject::Service(service.id)) {
-            let who =
-                if hold.reason == WaitReason::Deadline { "the update (deadline)" } else { "the update" };
+            let who = match hold.reason {
+                WaitReason::Deadline => "the update (deadline)",
+                WaitReason::SlotOrder => "the next slot",
+                _ => "the update",
+            };
             let since = status.map(|status| status.since);
             waits.push(Wait {
                 subject: who.into(),

@@ -117,6 +117,7 @@ impl CronJob {
             rebalance: None,
             declaration: self.declaration.clone(),
             held: false,
+            autoscale: None,
             pins_host_paths: true,
             rollout: Rollout::default(),
             pending: None,

@@ -33,10 +33,16 @@ named_enum! {
         UpdatePaused = "update-paused",
         /// An update failed, and the service is being or was rolled back.
         RolledBack = "rolled-back",
+        /// A canary is inconclusive, or waits for manual promotion.
+        Canary = "canary",
+        /// A service cannot follow its autoscaling policy.
+        Autoscale = "autoscale",
         /// A run of a cron job has failed, was missed or is blocked.
         Cron = "cron",
         /// A backup has failed, is overdue or is suspended.
         Backup = "backup",
+        /// A commit has failed or is waiting, a repository cannot be read, or a stack has drifted.
+        Sync = "sync",
         /// A certificate expires soon, or has expired.
         Certificate = "certificate",
         /// Clients of an HTTP route get an error.

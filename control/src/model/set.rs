@@ -34,6 +34,8 @@ declare! {
         pub cron_jobs: BTreeMap<String, CronSpec> [level 7],
         /// The backup policies by volume.
         pub backups: BTreeMap<String, BackupSpec> [level 7],
+        /// The autoscaling policies by service.
+        pub autoscale: BTreeMap<String, super::AutoscalePolicy> [level 7],
     }
 }
 

@@ -153,12 +153,12 @@ fn with_pending_spec(service: &Service) -> Option<Service> {
 fn add_mounted_volumes(service: &Service, names: &mut BTreeSet<String>) {
     for mount in service.spec.task.mounts() {
         let Mount::Volume { source, .. } = mount else { continue };
-        let slots = match service.spec.mode.replicas() {
+        let slots = match service.effective_mode().replicas() {
             _ if source.is_empty() || is_uncountable(source, service.spec.mode.is_global()) => 0,
-            Some(replicas) if source.contains(".Task.Slot") => replicas,
+            Some(replicas) if source.contains(".Task.Slot") => replicas.max(service.is_idle().into()),
             _ => 1,
         };
-        let slots = (1..=slots).take(COUNTED_VOLUMES_MAX.saturating_sub(names.len()));
+        let slots = service.spec.slot_numbers(slots).take(COUNTED_VOLUMES_MAX.saturating_sub(names.len()));
         names.extend(slots.map(|slot| Placeholders::for_slot(service, Slot::Replica(slot)).expand(source)));
     }
 }

@@ -42,11 +42,14 @@ pub(crate) fn apply_defaults(state: &State, spec: &mut ServiceSpec, before: Opti
         let (old, new) = (normalize(before), normalize(spec));
         old != new && old.task == new.task
     };
-    let defaults = match before.filter(keeps_tasks) {
+    let before = before.filter(keeps_tasks);
+    let defaults = match before {
         Some(before) => Some(&before.defaults),
         None => state.namespace(namespace_of(&spec.name)).map(|it| &it.defaults),
     };
     spec.apply_defaults(defaults.cloned().unwrap_or_default());
+    let current = defaults.map(|it| (it.limits, it.reservations)).unwrap_or_default();
+    spec.set_container_defaults(before.map_or(current, ServiceSpec::container_defaults));
 }
 
 /// Checks a request's changes against policies, then quotas and hostnames. Returns the changes that make the proposal
@@ -64,13 +67,24 @@ pub(crate) fn check(state: &State, changes: &[Change]) -> Result<Vec<Change>, Re
             policy::check_spec(state, spec)?;
         }
     }
+    for service in changes.iter().filter_map(|it| scaled_up_service(state, it)) {
+        let submitted = changes.iter().filter_map(|it| submitted_spec(state, it)).map(|(spec, _)| spec);
+        let spec = submitted.rev().find(|it| it.name == service.spec.name);
+        policy::check_spec(state, spec.unwrap_or(&service.spec))?;
+    }
     let affected = affected_namespaces(state, changes);
     if affected.is_empty() || state.namespaces().next().is_none() {
         return Ok(Vec::new());
     }
     let (after, mut touched) = (state_after(state, changes)?, BTreeSet::new());
     let is_creation = |it: &Change| {
-        it.creates_object() || matches!(it, Change::PutCronJob { .. } | Change::SetBackupPolicy { .. })
+        it.creates_object()
+            || matches!(
+                it,
+                Change::PutCronJob { .. }
+                    | Change::SetSync { version: 0, .. }
+                    | Change::SetBackupPolicy { .. }
+            )
     };
     let is_certificate = |it: &Change| match it {
         Change::CreateContent(content) => content.is_certificate(),
@@ -186,13 +200,27 @@ fn submitted_spec<'a>(
     })
 }
 
+/// The service that an autoscaling change allows more tasks than it could have before.
+fn scaled_up_service<'a>(state: &'a State, change: &Change) -> Option<&'a Arc<Service>> {
+    let (service, replicas) = match change {
+        Change::SetAutoscale { service, policy: Some(policy), .. } => (service, policy.max),
+        Change::SetReplicas { service, replicas, .. } => (service, *replicas),
+        _ => return None,
+    };
+    state.service(*service).filter(|it| it.peak_mode().replicas() < Some(replicas))
+}
+
 /// The namespaces to which the changes may add something.
 fn affected_namespaces<'a>(state: &'a State, changes: &'a [Change]) -> BTreeSet<&'a str> {
     let names = changes.iter().filter_map(|change| match change {
+        Change::SetAutoscale { service, .. } | Change::SetReplicas { service, .. } => {
+            state.service(*service).map(|it| &it.spec.name)
+        }
         Change::CreateNetwork(network) => Some(&network.name),
         Change::CreateContent(content) => Some(&content.name),
         Change::UpdateContent { content, .. } => state.content(*content).map(|it| &it.name),
         Change::SetVolume { name, volume: Some(_), version: 0, .. } => Some(name),
+        Change::SetSync { name, sync: Some(_), .. } => Some(name),
         Change::SetBackupPolicy { volume, policy: Some(_), version: 0 } => Some(volume),
         _ => submitted_spec(state, change).map(|(spec, _)| &spec.name),
     });

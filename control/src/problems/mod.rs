@@ -4,6 +4,7 @@
 //! The CLI, JSON output, web UI and metrics all use this list, and each formats it separately.
 
 mod autolock;
+mod autoscale;
 mod backups;
 mod certificates;
 mod cron;
@@ -13,6 +14,7 @@ mod nodes;
 mod routes;
 mod services;
 mod slots;
+mod syncs;
 mod updates;
 mod volumes;
 
@@ -27,6 +29,7 @@ pub use hosts::{condition_problem, subnet_overlaps};
 pub use namespaces::rule_warnings;
 pub use routes::route_problems;
 use std::collections::BTreeMap;
+pub(crate) use syncs::sync_problems;
 
 /// Maximum number of listed problems; the worst come first, and the others are only counted.
 pub const LISTED_MAX: usize = 100;
@@ -69,15 +72,18 @@ pub enum Subject {
     Node(String, NodeId),
     /// A service, by its name.
     Service(String, ServiceId),
+    /// A sync, by its name.
+    Sync(String),
     /// A cron job, by its name.
     CronJob(String),
 }
 
 impl Subject {
-    /// `cluster`, `node`, `service` or `cron`.
+    /// `cluster`, `node`, `service`, `sync` or `cron`.
     pub fn kind_name(&self) -> &'static str {
         match self {
             Self::Cluster => "cluster",
+            Self::Sync(_) => "sync",
             Self::CronJob(_) => "cron",
             Self::Node(..) => "node",
             Self::Service(..) => "service",
@@ -88,7 +94,7 @@ impl Subject {
     pub fn name(&self) -> &str {
         match self {
             Self::Cluster => "",
-            Self::Node(name, _) | Self::Service(name, _) | Self::CronJob(name) => name,
+            Self::Node(name, _) | Self::Service(name, _) | Self::Sync(name) | Self::CronJob(name) => name,
         }
     }
 
@@ -96,7 +102,7 @@ impl Subject {
     pub fn id(&self) -> String {
         match self {
             Self::Cluster => String::new(),
-            Self::CronJob(name) => name.clone(),
+            Self::Sync(name) | Self::CronJob(name) => name.clone(),
             Self::Node(_, id) => id.to_string(),
             Self::Service(_, id) => id.to_string(),
         }
@@ -134,6 +140,7 @@ pub fn collect_problems(state: &State, now: Timestamp) -> Vec<Problem> {
     found.extend(state.services().filter_map(|service| updates::update_problem(state, service, now)));
     found.extend(volumes::all_volume_problems(state));
     found.extend(backups::backup_problems(state, now));
+    found.extend(state.syncs().flat_map(|sync| sync_problems(state, sync, now)));
     found.extend(certificates::acme_problems(state, now));
     found.extend(state.services().filter_map(|service| {
         let name = &service.spec.name;
@@ -147,6 +154,7 @@ pub fn collect_problems(state: &State, now: Timestamp) -> Vec<Problem> {
         })
     }));
     cron::summarize_runs(state, &mut found, now);
+    found.extend(autoscale::autoscale_problems(state));
     found.extend(namespaces::namespace_problems(state, None));
     found
 }

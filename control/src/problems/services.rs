@@ -82,6 +82,7 @@ fn missing_tasks_problem(
     missing: usize,
 ) -> Option<SlotProblem> {
     let since = service.spec_since.max(service.version_since);
+    let since = service.last_scale_decision().map_or(since, |it| it.at.max(since));
     if missing == 0 || service.spec.mode.is_job() || since.after(TASK_CREATION_TIMEOUT) > inspector.now {
         return None;
     }

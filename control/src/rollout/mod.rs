@@ -9,7 +9,7 @@ pub(crate) use outcomes::record_outcomes;
 
 use crate::convergence::{self, ConvergenceStatus, STABILITY_PERIOD, ServiceProgress, StuckTask};
 use crate::ids::ServiceId;
-use crate::model::{Condition, Observed, Release, Service, UpdateStatus};
+use crate::model::{CanaryPhase, Condition, Observed, Release, Service, UpdateStatus};
 use crate::state::State;
 use crate::time::Timestamp;
 use gate::DependencyFailure;
@@ -73,6 +73,10 @@ pub enum Stage {
     Succeeded,
     /// Tasks keep failing, are unschedulable or have exhausted their restart policy, or a dependency has failed.
     Failed,
+    /// A canary is ready, and the change does not wait for its promotion.
+    CanaryReady,
+    /// A canary's duration has passed without enough evidence. It keeps running.
+    Inconclusive,
     /// The update is paused.
     Paused,
     /// The update has made no progress within its deadline.
@@ -117,7 +121,7 @@ pub fn status(state: &State, id: ServiceId, awaited: AwaitedChange, now: Timesta
 }
 
 fn is_gated(service: &Service, awaited: AwaitedChange) -> bool {
-    service.held && service.spec.mode.replicas() != Some(0)
+    service.held && service.effective_mode().replicas() != Some(0)
         || service.pending.is_some() && !awaited.ignores_pending
 }
 
@@ -152,7 +156,8 @@ fn isolated_status(
         );
     }
     if is_gated(service, awaited) {
-        let replicas = service.desired_spec().mode.replicas().unwrap_or(progress.replicas);
+        let autoscaled = service.autoscale.as_ref().map(|it| it.replicas);
+        let replicas = autoscaled.or(service.desired_spec().mode.replicas()).unwrap_or(progress.replicas);
         let progress =
             ServiceProgress { replicas, up_to_date: 0, completed: 0, stuck_task: None, ..progress };
         return match service.pending.as_ref().filter(|pending| !pending.rejection.is_empty()) {
@@ -165,9 +170,14 @@ fn isolated_status(
         };
     }
     let update = service.update_status.as_ref();
+    if let Some(stage) = canary_stage(service, awaited, &progress) {
+        return end(stage, progress, update.map(|status| status.message.clone()).unwrap_or_default());
+    }
+    let promoted_at =
+        update.filter(|status| status.canary.is_some()).map(|status| status.since).unwrap_or_default();
     let stable_at =
         progress.last_started_at.filter(|_| !progress.is_job).map(|since| since.after(STABILITY_PERIOD));
-    let failed_at = awaited.started_at.max(service.version_since).after(FAILURE_TIMEOUT);
+    let failed_at = awaited.started_at.max(service.version_since).max(promoted_at).after(FAILURE_TIMEOUT);
     let overdue = convergence::deadline_exceeded_message(state, service.id, now);
     let has_running_container = must_complete && has_running_container(state, service);
     let stage = match progress.status {
@@ -200,6 +210,22 @@ fn isolated_status(
     Some(Status { stage, progress, reason, next })
 }
 
+/// The stage of a service with an undecided canary. A command that only scales does not wait for the decision.
+fn canary_stage(service: &Service, awaited: AwaitedChange, progress: &ServiceProgress) -> Option<Stage> {
+    let canary = service.active_canary()?;
+    let before = service.earlier_revision(awaited.revision.saturating_sub(1)).map(|it| &it.spec);
+    let only_scales = awaited.ignores_pending
+        && service.update_status.as_ref()?.since < service.spec_since
+        && before.is_some_and(|it| it.task == service.spec.task && it.mode != service.spec.mode);
+    let is_manual = canary.config.duration.is_zero();
+    Some(match canary.phase {
+        CanaryPhase::Starting => Stage::Converging,
+        _ if (only_scales || is_manual) && progress.running == progress.replicas => Stage::CanaryReady,
+        CanaryPhase::Inconclusive if !only_scales => Stage::Inconclusive,
+        _ => Stage::Converging,
+    })
+}
+
 /// Whether a container of the current spec is running, healthy or not.
 fn has_running_container(state: &State, service: &Service) -> bool {
     state.tasks_of(service.id).any(|task| {
@@ -222,7 +248,15 @@ fn has_exhausted_attempts(state: &State, service: &Service) -> bool {
     } else {
         attempts
     };
-    failed.filter(|task| task.spec_version == service.spec_version).any(|task| task.restarts >= attempts - 1)
+    let is_crash_looping = state.tasks_of(service.id).any(|task| {
+        task.status.reason == Some(crate::model::TaskReason::Restarting)
+            && task.spec_version == service.spec_version
+            && task.container_restarts() >= attempts.max(ATTEMPTS_MAX)
+    });
+    is_crash_looping
+        || failed
+            .filter(|task| task.spec_version == service.spec_version)
+            .any(|task| task.counted_restarts() >= attempts - 1)
 }
 
 /// The status of the automatic rollback that reverted the awaited change, if any.

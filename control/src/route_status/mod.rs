@@ -6,6 +6,7 @@ mod exposure;
 #[cfg(test)]
 mod tests;
 mod warnings;
+mod webhooks;
 
 pub use certificate::{CertificateStatus, HostsCertificate};
 pub use exposure::describe_settings_effects as settings_warnings;
@@ -276,12 +277,24 @@ impl<'a> RouteInspector<'a> {
         })
     }
 
+    /// Whether requests wait for a first task that has not failed so far.
+    fn is_waking(&self, service: &Service) -> bool {
+        let mut tasks =
+            self.state.tasks_of(service.id).filter(|it| it.desired != crate::model::Desired::Remove);
+        service.wake_timeout().is_some()
+            && tasks.all(|it| {
+                it.is_live() && it.status.running_at.is_none() && it.status.pending_reason.is_none()
+            })
+    }
+
     fn task_problem(&self, service: &Service, name: String, port: u16) -> Option<RouteProblem> {
         let is_ready = |task: &&Task| task.is_wanted() && task.is_serving() && !self.state.is_lost(task);
         let ready: Vec<&Task> = self.state.tasks_of(service.id).map(AsRef::as_ref).filter(is_ready).collect();
         if service.spec.task.is_on_host() {
             Some(RouteProblem::HostNetwork(name))
-        } else if service.spec.mode.replicas() == Some(0) {
+        } else if service.is_idle() || ready.is_empty() && self.is_waking(service) {
+            None
+        } else if service.effective_mode().replicas() == Some(0) {
             Some(RouteProblem::ScaledToZero(name))
         } else if ready.is_empty() {
             Some(RouteProblem::NoReadyTask(name))

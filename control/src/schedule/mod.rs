@@ -5,6 +5,7 @@ mod calendar;
 mod expression;
 #[cfg(test)]
 mod tests;
+pub(crate) mod window;
 
 use crate::model::Schedule;
 use crate::spelling::{sanitize_for_display, typo_hint};

@@ -4,6 +4,7 @@
 //! replicated state. They are included in snapshots, and survive leader changes.
 
 mod schedules;
+mod syncs;
 
 use crate::ids::{ContentId, NetworkId, NodeId, ServiceId, TaskId};
 use crate::level;
@@ -50,6 +51,8 @@ pub enum Subject {
     CronJob,
     /// The backups of the volume with the event's name, or of the cluster.
     Backup,
+    /// The sync with the event's name.
+    Sync,
     /// A task, or its containers.
     Task {
         task: TaskId,
@@ -90,6 +93,8 @@ named_enum! {
         Skip = "skip",
         /// A scheduled time passed without a leader.
         Miss = "miss",
+        /// A container of a task has exited, and is restarted in place.
+        Restart = "restart",
         /// A backup was restored and checked.
         Verify = "verify",
         /// A container's health check succeeded.
@@ -105,6 +110,7 @@ impl Event {
         match (self.subject, self.action) {
             (Subject::Swarm, _) => "swarm",
             (Subject::CronJob, _) => "cron",
+            (Subject::Sync, _) => "sync",
             (Subject::Backup, _) => "backup",
             (Subject::Node(_), _) => "node",
             (Subject::Service(_), _) => "service",
@@ -133,6 +139,7 @@ pub(crate) fn events_between(
 ) -> Vec<Event> {
     let reports_health = after.feature_level() >= level::HEALTH_EVENTS;
     let mut found = EventCollector { index: applied.index, at, reports_health, events: Vec::new() };
+    found.collect_sync_events(before, after);
     found.collect_schedule_events(before, after);
     let mut seen = BTreeSet::new();
     for object in applied.events.iter().map(|event| event.object) {
@@ -272,11 +279,17 @@ impl EventCollector {
             status.map_or(String::new(), |status| to_snake_case(&format!("{:?}", status.state)))
         };
         let replicas = |service: &Service| {
-            service.spec.mode.replicas().map_or(String::new(), |replicas| replicas.to_string())
+            service.effective_mode().replicas().map_or(String::new(), |replicas| replicas.to_string())
         };
         push_if_changed(&mut changed, "replicas", replicas(old), replicas(new));
+        let policy = |it: &Service| it.autoscale.as_ref().map(|it| it.policy.to_string()).unwrap_or_default();
+        push_if_changed(&mut changed, "autoscale", policy(old), policy(new));
+        let decision = new.last_scale_decision().filter(|it| Some(*it) != old.last_scale_decision());
+        changed.extend(decision.map(|it| ("reason".to_owned(), it.reason.clone())));
         push_if_changed(&mut changed, "image", image(old), image(new));
         push_if_changed(&mut changed, "updatestate", state(old), state(new));
+        let canary = |service: &Service| service.canary().map_or(String::new(), |it| it.phase.to_string());
+        push_if_changed(&mut changed, "canary", canary(old), canary(new));
         push_if_changed(&mut changed, "revision", old.revision.to_string(), new.revision.to_string());
         if new.revision != old.revision {
             changed.extend(by(new));
@@ -323,6 +336,14 @@ impl EventCollector {
                 Health::Healthy => emit(Action::Healthy, image(Vec::new())),
                 Health::Unhealthy => emit(Action::Unhealthy, image(Vec::new())),
                 Health::Unchecked | Health::Starting => {}
+            }
+        }
+        for (index, (spec, status)) in after.container_statuses().enumerate() {
+            if status.restarts
+                > before.and_then(|it| it.status.containers.get(index)).map_or(0, |it| it.restarts)
+            {
+                let error = pair("error", truncate_error(&status.last_exit));
+                emit(Action::Restart, vec![pair("container", spec.name.clone()), error]);
             }
         }
         let wanted = before.is_none_or(Task::is_wanted);

@@ -36,7 +36,7 @@ impl VolumeSlot {
     pub(crate) fn is_active(&self) -> bool {
         match is_standalone(&self.service) && !self.tasks.is_empty() {
             true => self.tasks.iter().any(|task| task.is_live() && task.is_wanted()),
-            false => !self.is_idle && self.service.spec.mode.replicas() != Some(0),
+            false => !self.is_idle && self.service.peak_mode().replicas() != Some(0),
         }
     }
 
@@ -192,8 +192,14 @@ impl VolumeIndex {
             slots.entry(task.slot).or_default().push(task.clone());
         }
         if slots.is_empty() {
-            let count = service.spec.mode.replicas().filter(|_| !service.spec.mode.is_job()).unwrap_or(1);
-            slots.extend((1..=count.clamp(1, SLOTS_MAX)).map(|number| (Slot::Replica(number), Vec::new())));
+            let count =
+                service.effective_mode().replicas().filter(|_| !service.spec.mode.is_job()).unwrap_or(1);
+            slots.extend(
+                service
+                    .spec
+                    .slot_numbers(count.clamp(1, SLOTS_MAX))
+                    .map(|number| (Slot::Replica(number), Vec::new())),
+            );
         }
         for (slot, mut tasks) in slots {
             tasks.sort_by_key(|task| task.meta.number);

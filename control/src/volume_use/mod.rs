@@ -291,7 +291,7 @@ fn is_unpredictable(source: &str) -> bool {
 
 /// Whether all tasks of a service can run on the node that has a volume's only copy.
 pub(crate) fn runs_on_one_node(service: &Service) -> bool {
-    match service.spec.mode {
+    match service.peak_mode() {
         Mode::Replicated { replicas } => replicas <= 1 || shares_between_replicas(service),
         Mode::ReplicatedJob { .. } => true,
         Mode::Global | Mode::GlobalJob { .. } => false,

@@ -1,6 +1,8 @@
 //! Handles requests about the cluster's objects. Runs on the leader, to which other managers forward calls.
 
+mod autoscale;
 mod caller;
+mod canaries;
 mod per_call;
 mod services;
 
@@ -694,16 +696,21 @@ impl pb::control_server::Control for Control {
         let state = self.read_linearizable().await?;
         let worker = self.is_called_by_worker().then(|| calling_node(&request)).transpose()?;
         let request = request.into_inner();
-        let target = match find_service(&state, &request.of) {
+        let (of, container) = rswarm_control::model::split_container_name(&request.of);
+        let target = match find_service(&state, of) {
             Ok(service) => {
                 self.require_on(Action::ReadLogs, &service.spec.name)?;
+                if state.tasks_of(service.id).all(|task| task.spec.find_container(container).is_err()) {
+                    service.spec.task.find_container(container).map_err(Status::not_found)?;
+                }
                 LogTarget::Service(service.id)
             }
             Err(Rejection::NotFound(_)) => {
-                let task = find_running_task(&state, &request.of)
-                    .map_err(|_| rejected(no_such_service_or_task(&state, &request.of)))?;
+                let task = find_running_task(&state, of)
+                    .map_err(|_| rejected(no_such_service_or_task(&state, of)))?;
                 self.require_on(Action::ReadLogs, &task.service_name)?;
                 logs::check(&task, worker)?;
+                task.spec.find_container(container).map_err(Status::not_found)?;
                 LogTarget::Task(task.id)
             }
             Err(error) => return Err(rejected(error)),

@@ -48,7 +48,21 @@ impl pb::insight_server::Insight for Control {
                 ..response.map_err(failed)?.into()
             }));
         }
+        if r#type == "sync" || r#type.is_empty() && view.sync(&of).is_some() && find_any(&view, &of, "").is_err() {
+            let sync = rswarm_control::admission::find_sync(&view, &of).map_err(rejected)?;
+            let explanation = rswarm_control::explain::explain_sync(&view, &sync, now);
+            return Ok(Response::new(pb::Explanation { r#type: "sync".into(), ..explanation.into() }));
+        }
         let about = find_any(&view, &of, &r#type).map_err(rejected)?;
+        let mut canary_facts = Vec::new();
+        if let ObjectRef::Service(id) = about
+            && let Some(service) = state.service(id)
+        {
+            let cluster = self.cluster()?;
+            canary_facts = cluster
+                .load()
+                .inspect(|reports, _| rswarm_control::canary::describe(&state, reports, service, now));
+        }
         // On a large cluster this takes milliseconds, which must not delay other calls.
         let response = crate::background::spawn_blocking(move || match about {
             ObjectRef::Node(node) => explain_node_in_view(&state, &view, &heard, now, node),
@@ -56,7 +70,13 @@ impl pb::insight_server::Insight for Control {
         })
         .await;
         let response = response.map_err(failed)?;
-        let response = response.ok_or_else(|| Status::not_found(format!("`{of}` has just been removed")))?;
+        let mut response =
+            response.ok_or_else(|| Status::not_found(format!("`{of}` has just been removed")))?;
+        if let ObjectRef::Service(id) = about {
+            let load = self.cluster()?.load().inspect(|_, autoscaler| autoscaler.describe(id));
+            response.facts.extend(load.map(|load| ("Load", load)));
+        }
+        response.facts.extend(canary_facts);
         let kind = match about {
             ObjectRef::Task(_) => "task",
             ObjectRef::Service(_) => "service",

@@ -35,13 +35,16 @@ pub const CALLER_HEADER: &str = "rswarm-caller";
 const BUFFERED_SERVICES: &[&str] = &[
     "/rswarm.v1.Accounts/",
     "/rswarm.v1.Autolock/",
+    "/rswarm.v1.Autoscaling/",
     "/rswarm.v1.Backups/ChangeBackupPolicy",
+    "/rswarm.v1.Canaries/",
     "/rswarm.v1.Control/",
     "/rswarm.v1.CronJobs/",
     "/rswarm.v1.Join/",
     "/rswarm.v1.Login/",
     "/rswarm.v1.Namespaces/",
     "/rswarm.v1.NetworkShares/",
+    "/rswarm.v1.Syncs/",
 ];
 /// The largest message that is buffered, in bytes: more than any server accepts.
 const BUFFERED_BYTES_MAX: usize = 5 << 20;
@@ -51,7 +54,9 @@ const LEADER_SERVICES: &[&str] = &[
     "/rswarm.v1.Accounts/",
     "/rswarm.v1.Audit/",
     "/rswarm.v1.Autolock/",
+    "/rswarm.v1.Autoscaling/",
     "/rswarm.v1.Backups/",
+    "/rswarm.v1.Canaries/",
     "/rswarm.v1.Control/",
     "/rswarm.v1.CronJobs/",
     "/rswarm.v1.Insight/",
@@ -59,6 +64,7 @@ const LEADER_SERVICES: &[&str] = &[
     "/rswarm.v1.Login/",
     "/rswarm.v1.Namespaces/",
     "/rswarm.v1.NetworkShares/",
+    "/rswarm.v1.Syncs/",
     "/rswarm.v1.Tasks/",
 ];
 

@@ -118,6 +118,9 @@ pub fn render_service(
         None => sparse_spec(spec),
     };
     let mut rendered = render_service_with(service, render, address);
+    if service.autoscale.is_some() {
+        rendered.set("Spec", render(&ServiceSpec { mode: service.effective_mode(), ..service.spec.clone() }));
+    }
     if !view.with_defaults {
         // Remove `Revision`, which would make the parser treat absent settings as empty instead of default.
         rendered.remove(&["Revision"]);

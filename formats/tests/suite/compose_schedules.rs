@@ -1,4 +1,4 @@
-//! Tests `x-cron` and `x-backup`.
+//! Tests `x-cron`, `x-autoscale` and `x-backup`.
 
 use crate::compose::{declared, diagnostics, with};
 use rswarm_control::model::*;
@@ -35,6 +35,31 @@ fn a_schedule_makes_a_job_that_is_not_retried() {
         assert_eq!(declared.cron_jobs["shop_web"], CronSpec { schedule, ..Default::default() });
         let job = &declared.services["shop_web"].spec;
         assert_eq!((job.mode.is_job(), job.task.restart.condition), (true, RestartCondition::None));
+    }
+}
+
+#[test]
+fn autoscaling_options_are_applied_or_rejected() {
+    let declared = valid(with(
+        "x-autoscale: {min: 0, max: 9, cpu: 60%, rps: 5, warmup: 1m, scale_down_delay: 2m, idle_timeout: 3m, \
+         wake_timeout: 4m, schedule: '08:00-18:00 min=6'}",
+    ));
+    let policy = &declared.autoscale["shop_web"];
+    assert_eq!(
+        policy.to_string(),
+        "0 to 9 replicas, CPU target 60%, 5 requests/s per task; 08:00-18:00 min=6"
+    );
+    let times = [policy.warmup, policy.scale_down_delay, policy.idle_timeout, policy.wake_timeout];
+    assert_eq!(times, [1, 2, 3, 4].map(|it| it * MINUTE));
+    for (value, message) in [
+        ("{min: 2}", "with `max`"),
+        ("{min: 3, max: 2}", "at least 3"),
+        ("{max: 2, cpu: 0.7}", "percentage"),
+        ("{max: 2, memory: 1}", "memory"),
+        ("{max: 2}\n    x-cron: '@daily'", "only replicated"),
+    ] {
+        let errors = diagnostics(&with(&format!("x-autoscale: {value}")), Outcome::Rejected);
+        assert!(errors.iter().any(|it| it.contains(message)), "{value}: {errors:?}");
     }
 }
 

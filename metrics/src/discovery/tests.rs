@@ -89,6 +89,7 @@ fn service() -> Service {
         rebalance: None,
         declaration: None,
         held: false,
+        autoscale: None,
         pins_host_paths: false,
         pending: None,
         rollout: Default::default(),

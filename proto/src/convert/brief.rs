@@ -29,6 +29,7 @@ pub fn brief_service(service: &Service, previous_max: usize, without_tasks: bool
         rebalance,
         declaration,
         held,
+        autoscale,
         pins_host_paths,
         rollout,
         pending,
@@ -55,6 +56,11 @@ pub fn brief_service(service: &Service, previous_max: usize, without_tasks: bool
         rebalance: rebalance.to_wire(),
         declaration: declaration.to_wire(),
         run_of: run_of.clone(),
+        autoscale: autoscale.as_deref().map(|autoscale| {
+            let mut brief = pb::Autoscale::from(autoscale);
+            brief.decisions.drain(..autoscale.decisions.len().saturating_sub(previous_max.max(1)));
+            brief
+        }),
         held: *held,
         pins_host_paths: *pins_host_paths,
         rollout: Some(rollout).filter(|it| **it != Default::default()).map(Into::into),

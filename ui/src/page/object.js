@@ -10,7 +10,7 @@ let reason = { id: null, explanation: null };
 // The refresh interval for the explanation.
 const REFRESH_MS = 3000;
 // The facts of an explanation that the page does not show elsewhere.
-const ADVICE = ['Trouble', 'Problem', 'What to do', 'Replaced'];
+const ADVICE = ['Trouble', 'Problem', 'What to do', 'Autoscaling', 'Load', 'Replaced'];
 // The maximum number of slots that an update shows one by one.
 const SLOTS_MAX = 1000;
 

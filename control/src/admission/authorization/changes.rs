@@ -66,6 +66,17 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
         | Change::StartService { service }
         | Change::ExpireJob { service, .. }
         | Change::ShortenStop { service, .. } => on_service(*service),
+        Change::SetAutoscale { service, policy, .. } => {
+            on_service(*service)?;
+            state.service(*service).map_or(Ok(()), |it| {
+                control(&it.spec)?;
+                specs::scale(guard, it, policy.as_ref().map(|policy| policy.max))
+            })
+        }
+        Change::SetReplicas { service, replicas, .. } => {
+            on_service(*service)?;
+            state.service(*service).map_or(Ok(()), |it| specs::scale(guard, it, Some(*replicas)))
+        }
         Change::PutCronJob { job, .. } => {
             named(&job.name)?;
             let before = state.cron_job(&job.name).map(|it| &it.job);
@@ -76,6 +87,7 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
         | Change::AdvanceCronJob { name, .. }
         | Change::RecordCronRun { name, .. }
         | Change::StartCronRun { name, .. }
+        | Change::SetSync { name, .. }
         | Change::SetVolume { name, .. }
         | Change::SetOutcome { owner: name, .. }
         | Change::DropReleases { owner: name } => named(name),

@@ -38,6 +38,17 @@ pub(super) fn update(
     control.and_then(|()| check_automatic_rollback(guard, service, spec))
 }
 
+/// Checks a count that autoscaling may reach, or that replaces the autoscaler's. `None` stands for the spec's.
+pub(super) fn scale(guard: &Guard<'_>, service: &Service, replicas: Option<u32>) -> Result<(), Rejection> {
+    [&service.spec, service.desired_spec()].into_iter().try_for_each(|spec| {
+        let (before, mut spec) = (ServiceSpec { mode: service.peak_mode(), ..spec.clone() }, spec.clone());
+        if let Some(replicas) = replicas {
+            spec.mode.resize(replicas);
+        }
+        check_priority(guard, &spec, Some(&before))
+    })
+}
+
 pub(super) fn roll_back(guard: &Guard<'_>, service: &Service, spec: &ServiceSpec) -> Result<(), Rejection> {
     if only_restarts_or_scales(&service.spec, spec) {
         check_priority(guard, spec, Some(&service.spec))
@@ -101,8 +112,13 @@ fn check_priority(
 /// Whether `spec` could preempt more than `before`.
 fn claims_more(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
     let (old, new) = (&before.task.resources, &spec.task.resources);
-    let reserves_more = new.reservations.nano_cpus > old.reservations.nano_cpus
-        || new.reservations.memory_bytes > old.reservations.memory_bytes
+    let (had, wanted) = (before.task.total_reservations(), spec.task.total_reservations());
+    let submitted = |spec: &ServiceSpec| {
+        let task = &spec.as_submitted().task;
+        (task.resources.clone(), Vec::from_iter(task.containers.iter().map(|it| (it.role, it.resources))))
+    };
+    let reserves_more = wanted.nano_cpus > had.nano_cpus
+        || wanted.memory_bytes > had.memory_bytes
         || new.generic.iter().any(|(kind, count)| Some(count) > old.generic.get(kind));
     let drops_constraint = before
         .as_submitted()
@@ -114,7 +130,7 @@ fn claims_more(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
     let preempts = |spec: &ServiceSpec| spec.scheduling.unwrap_or_default().preempts;
     spec.mode.may_exceed(&before.mode)
         // A cluster admin has chosen the defaults.
-        || reserves_more && spec.as_submitted().task.resources != before.as_submitted().task.resources
+        || reserves_more && submitted(spec) != submitted(before)
         || spec.mode.is_global() && drops_constraint
         || spec.endpoint.ports.iter().any(|it| it.mode == PortMode::Host && !before.endpoint.ports.contains(it))
         || preempts(spec) && !preempts(before)
@@ -136,6 +152,9 @@ fn check_automatic_rollback(
     service: &Service,
     spec: &ServiceSpec,
 ) -> Result<(), Rejection> {
+    if service.next_canary(spec, false).is_some() || spec.ordering().is_some() {
+        check_control(guard, service.next_stable_spec())?;
+    }
     if spec.update.failure_action != FailureAction::Rollback || service.is_settled() {
         return Ok(());
     }

@@ -14,6 +14,7 @@ mod release;
 mod result;
 mod scheduled;
 mod step;
+pub(super) mod synced;
 #[cfg(test)]
 mod tests;
 mod warnings;
@@ -100,8 +101,12 @@ fn plan_release(
     now: Timestamp,
 ) -> AdmissionResult {
     let owned = OwnedObjects::removable_by(state, set);
-    let (changes, ungated) = plan_changes(state, set, &owned, now)?;
+    let (mut changes, ungated) = plan_changes(state, set, &owned, now)?;
+    if rollback_to.is_some() {
+        super::strategy::skip_canaries(state, &mut changes);
+    }
     let (mut changes, after) = gate::apply(state, ungated, set, changes, gating, now)?;
+    let after = super::autoscale::declare(state, after, set, &mut changes, now)?;
     // If the set changes a service's dependencies but omits the service, its pending update is obsolete. Cancel it.
     let named: BTreeSet<&str> = set.services.iter().map(|service| service.spec.name.as_str()).collect();
     let task =

@@ -110,6 +110,8 @@ fn add_omitted_objects(set: &mut DeclaredSet, last: &DeclaredSet, after: &State)
         true => is_cron_job(&previous.spec.name),
         false => owned.services.iter().any(|existing| existing.spec.name == previous.spec.name),
     });
+    let policies = services.clone().filter_map(|it| last.autoscale.get_key_value(&it.spec.name));
+    set.autoscale.extend(policies.map(|(name, policy)| (name.clone(), policy.clone())));
     set.services.extend(services.cloned());
     set.cron_jobs.extend(last.cron_jobs.clone().into_iter().filter(|(name, _)| is_cron_job(name)));
     for (volume, spec) in owned.backups.iter().filter_map(|it| last.backups.get_key_value(&it.volume)) {
@@ -162,6 +164,7 @@ pub(super) fn for_rollback(state: &State, former: &Release) -> DeclaredSet {
     let keep: BTreeSet<String> = former.unnamed.iter().filter(is_untouched).cloned().collect();
     let mut set = DeclaredSet { prune: true, ..former.set.clone() };
     set.services.retain(|service| !keep.contains(&service.spec.name));
+    set.autoscale.retain(|name, _| !keep.contains(name));
     set.cron_jobs.retain(|name, _| !keep.contains(name));
     let since = &releases[releases.partition_point(|release| release.number < former.number)..];
     for content in &mut set.contents {

@@ -66,6 +66,8 @@ pub fn object_outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<
             None => Done::Created,
             Some(then)
                 if (then.desired_spec(), &then.spec) == (now.desired_spec(), &now.spec)
+                    && then.autoscale.as_ref().map(|it| &it.policy)
+                        == now.autoscale.as_ref().map(|it| &it.policy)
                     && declared_fields(then) == declared_fields(now) =>
             {
                 Done::Unchanged

@@ -17,6 +17,14 @@ type Changes = Result<Vec<Change>, Rejection>;
 /// The deployed stack declares cron jobs or backup policies, and the set has none.
 pub fn check_older_client(state: &State, set: &DeclaredSet) -> Result<(), Rejection> {
     let owned = OwnedObjects::for_owner(state, &set.owner).only_declared();
+    let is_autoscaled =
+        owned.services.iter().any(|it| it.autoscale.as_ref().is_some_and(|it| it.is_declared));
+    if is_autoscaled && set.autoscale.is_empty() {
+        return Err(Rejection::FailedPrecondition(format!(
+            "stack {} uses x-autoscale, which this client would drop\nhelp: upgrade rswarm on this machine",
+            set.owner
+        )));
+    }
     let has_schedules = !owned.cron_jobs.is_empty() || !owned.backups.is_empty();
     if has_schedules && set.cron_jobs.is_empty() && set.backups.is_empty() {
         return Err(Rejection::FailedPrecondition(format!(

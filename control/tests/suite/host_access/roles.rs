@@ -142,6 +142,11 @@ fn a_priority_stays_below_the_ceiling_unless_a_cluster_admin_has_set_it() {
     let mut spec = service("shop/web", "priority=800");
     Arc::make_mut(&mut spec.task).resources.reservations.memory_bytes = 1 << 30;
     for request in [
+        Request::SetAutoscale {
+            service: "shop/web".into(),
+            version: None,
+            policy: Some(rswarm_control::model::AutoscalePolicy { max: 2, ..Default::default() }),
+        },
         scale(2),
         update("shop/web", "priority=700 replicas=2"),
         Request::UpdateService { service: "shop/web".into(), version: None, spec, networks: Vec::new() },

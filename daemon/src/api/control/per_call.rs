@@ -26,12 +26,15 @@ impl Control {
             .add_service(self.per_call(pb::audit_server::AuditServer::new))
             .add_service(self.per_call(pb::autolock_server::AutolockServer::new))
             .add_service(self.per_call(pb::backups_server::BackupsServer::new))
+            .add_service(self.per_call(pb::canaries_server::CanariesServer::new))
             .add_service(self.per_call(pb::cron_jobs_server::CronJobsServer::new))
             .add_service(self.per_call(pb::event_log_server::EventLogServer::new))
             .add_service(self.per_call(pb::insight_server::InsightServer::new))
             .add_service(self.per_call(pb::login_server::LoginServer::new))
             .add_service(self.per_call(pb::namespaces_server::NamespacesServer::new))
+            .add_service(self.per_call(pb::autoscaling_server::AutoscalingServer::new))
             .add_service(self.per_call(pb::network_shares_server::NetworkSharesServer::new))
+            .add_service(self.per_call(pb::syncs_server::SyncsServer::new))
             .add_service(self.per_call(pb::tasks_server::TasksServer::new))
     }
 

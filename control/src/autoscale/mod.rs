@@ -1,0 +1,125 @@
+//! Adjusts replica counts to load and schedules, with the algorithm of the Kubernetes Horizontal Pod Autoscaler. Only a
+//! changed count enters the log. A new leader lacks the recent load, so it waits one window before it scales down.
+
+mod metrics;
+mod policy;
+#[cfg(test)]
+mod tests;
+mod tracker;
+
+pub use policy::{check_policy, parse_cpu_target};
+pub(crate) use policy::{conflict, replica_conflict, route_conflict, suspension, warning};
+
+use crate::ids::ServiceId;
+use crate::load::LoadReports;
+use crate::model::{Service, namespace_of};
+use crate::namespaces;
+use crate::state::{Change, State, Transaction};
+use crate::time::{Timestamp, WallTime};
+use metrics::Recommendation;
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tracker::{Inputs, Tracker};
+
+/// The time after which a wake that has not been committed is proposed again.
+const WAKE_RETRY: Duration = Duration::from_millis(500);
+
+/// The leader's memory of the autoscaled services.
+#[derive(Clone, Debug, Default)]
+pub struct Autoscaler {
+    trackers: BTreeMap<ServiceId, Tracker>,
+    /// When wakes were last proposed.
+    wakes: BTreeMap<ServiceId, Timestamp>,
+}
+
+impl Autoscaler {
+    /// The counts to change now. The changes are independent, and each is stale if its service has changed.
+    pub fn evaluate(
+        &mut self,
+        state: &State,
+        reports: &LoadReports,
+        now: Timestamp,
+        wall: WallTime,
+    ) -> Vec<Change> {
+        self.trackers.retain(|id, _| {
+            state.service(*id).and_then(|it| it.autoscale.as_ref()).is_some_and(|it| !it.is_suspended)
+        });
+        let (mut changes, mut grown) = (Vec::new(), None);
+        for service in state.services() {
+            let Some(autoscale) = service.autoscale.as_deref().filter(|it| !it.is_suspended) else {
+                continue;
+            };
+            let tracker = self.trackers.entry(service.id).or_default();
+            let mut wanted = tracker.decide(&Inputs {
+                state,
+                service,
+                autoscale,
+                reports,
+                now,
+                wall,
+                gateways: OnceCell::new(),
+            });
+            // The first task is always requested. If the quota is full, it waits and `status` reports that.
+            let granted = autoscale.replicas.max(1);
+            if wanted.replicas > granted
+                && state.namespace(namespace_of(&service.spec.name)).is_some_and(|it| !it.quota.is_empty())
+            {
+                let grown = grown
+                    .get_or_insert_with(|| Transaction::new(state.clone(), state.applied_index() + 1, now));
+                limit_to_quota(grown, service, granted, &mut wanted);
+            }
+            if wanted.replicas != autoscale.replicas {
+                changes.push(scale(service, wanted.clone()));
+            }
+            tracker.reason = wanted.reason;
+        }
+        changes
+    }
+
+    /// The change that starts an idle service for a client's request. Concurrent calls yield one change. For a running
+    /// service, the call restarts the idle timeout.
+    pub fn wake(
+        &mut self,
+        state: &State,
+        service: ServiceId,
+        client: &str,
+        now: Timestamp,
+    ) -> Option<Change> {
+        self.trackers.entry(service).and_modify(|it| it.requested_at = now);
+        self.wakes.retain(|_, at| (*at..at.after(WAKE_RETRY)).contains(&now));
+        let service = state.service(service).filter(|it| it.is_idle() && !self.wakes.contains_key(&it.id))?;
+        self.wakes.insert(service.id, now);
+        Some(scale(service, tracker::woken_by(client)))
+    }
+
+    /// A service's latest load, and what limits its count.
+    pub fn describe(&self, service: ServiceId) -> Option<String> {
+        self.trackers.get(&service).map(|it| it.reason.clone())
+    }
+}
+
+fn scale(service: &Service, Recommendation { replicas, reason }: Recommendation) -> Change {
+    Change::SetReplicas {
+        service: service.id,
+        version: Some(service.meta.version),
+        replicas,
+        reason,
+        author: None,
+    }
+}
+
+/// Lowers `wanted` to the highest count that admission would accept, and adds it to the growth of this evaluation.
+fn limit_to_quota(grown: &mut Transaction, service: &Service, granted: u32, wanted: &mut Recommendation) {
+    let change = |replicas| scale(service, Recommendation { replicas, reason: String::new() });
+    let fits = |replicas: &u32| namespaces::check(&grown.state, &[change(*replicas)]).is_ok();
+    let counts = Vec::from_iter(granted + 1..=wanted.replicas);
+    // A full quota is the case that recurs, so it costs only one check.
+    let allowed = granted + if fits(&(granted + 1)) { counts.partition_point(fits) as u32 } else { 0 };
+    if allowed < wanted.replicas {
+        wanted.replicas = allowed;
+        wanted.reason += &format!("; the namespace's quota allows only {allowed}");
+    }
+    // This cannot be stale: each service is visited once.
+    let _ = grown.apply(&change(allowed));
+}

@@ -1,0 +1,128 @@
+//! The rules for a policy, on its own and together with a service.
+
+use crate::model::{AutoscalePolicy, Mode, Service, ServiceSpec};
+use crate::schedule::window::WeeklyWindow;
+use crate::spelling::sanitize_for_display;
+use crate::state::State;
+use crate::{http, writers};
+use std::time::Duration;
+
+const SCHEDULES_MAX: usize = 10;
+const SCHEDULE_BYTES_MAX: usize = 128;
+
+/// Checks the values of a policy.
+///
+/// # Errors
+/// A message that names the invalid value and is safe to print.
+pub fn check_policy(policy: &AutoscalePolicy) -> Result<(), String> {
+    let (min, max) = (policy.min, policy.max);
+    if max < min.max(1) {
+        return Err(format!("the maximum is {max}, but must be at least {}", min.max(1)));
+    }
+    for (name, value, min_secs, max_hours) in [
+        ("warmup", policy.warmup, 0, 1),
+        ("scale-down delay", policy.scale_down_delay, 0, 24),
+        ("idle timeout", policy.idle_timeout, 1, 168),
+        ("wake timeout", policy.wake_timeout, 1, 1),
+    ] {
+        if !(Duration::from_secs(min_secs)..=Duration::from_secs(max_hours * 3600)).contains(&value) {
+            return Err(format!("the {name} must be between {min_secs}s and {max_hours}h"));
+        }
+    }
+    if policy.schedules.len() > SCHEDULES_MAX {
+        return Err(format!("too many schedules: {} (maximum {SCHEDULES_MAX})", policy.schedules.len()));
+    }
+    for text in &policy.schedules {
+        let invalid = |why| format!("invalid schedule `{}`: {why}", sanitize_for_display(text));
+        if !(1..=max).contains(&parse_schedule(text).map_err(invalid)?.1) {
+            return Err(invalid(format!("min must be between 1 and the maximum of {max}")));
+        }
+    }
+    Ok(())
+}
+
+/// Parses a CPU target such as `70%`.
+///
+/// # Errors
+/// Unless it is a whole percentage or 0. A bare number could mean cores.
+pub fn parse_cpu_target(text: &str) -> Result<u32, &'static str> {
+    let digits = text.strip_suffix('%').or((text == "0").then_some(text));
+    digits.and_then(|it| it.parse().ok()).ok_or("expected a whole percentage, such as 70%")
+}
+
+/// Parses a schedule into its period and its minimum.
+pub(super) fn parse_schedule(text: &str) -> Result<(WeeklyWindow, u32), String> {
+    if text.len() > SCHEDULE_BYTES_MAX || !text.bytes().all(|it| it == b' ' || it.is_ascii_graphic()) {
+        return Err(format!("expected at most {SCHEDULE_BYTES_MAX} printable ASCII characters"));
+    }
+    let parts = text.rsplit_once(" min=").and_then(|(window, min)| Some((window, min.parse().ok()?)));
+    let (window, min) = parts.ok_or("expected the form `Mon-Fri 08:00-18:00 Europe/Berlin min=6`")?;
+    Ok((WeeklyWindow::parse(window)?, min))
+}
+
+/// Why a service cannot follow its policy now, with the fix.
+pub(crate) fn conflict(state: &State, service: &Service) -> Option<String> {
+    let policy = &service.autoscale.as_ref()?.policy;
+    replica_conflict(policy, &service.spec).or_else(|| route_conflict(state, policy, &service.spec))
+}
+
+/// Why a spec cannot have the counts of a policy.
+pub(crate) fn replica_conflict(policy: &AutoscalePolicy, spec: &ServiceSpec) -> Option<String> {
+    if !matches!(spec.mode, Mode::Replicated { .. }) {
+        return Some(format!(
+            "only replicated services can be autoscaled, and this one is {}",
+            spec.mode.name()
+        ));
+    }
+    if spec.task.containers.iter().any(|it| it.options.standalone) {
+        return Some("a standalone container cannot be autoscaled; create a service".into());
+    }
+    if policy.max <= 1 {
+        return None;
+    }
+    if let Some(address) = spec.task.addresses.values().next() {
+        return Some(format!(
+            "replicas cannot share the static address {address}; remove it, or set the maximum to 1"
+        ));
+    }
+    writers::volume_shared_by_replicas(&spec.task).map(|name| {
+        format!("replicas would share the writable volume {name}; use `{name}-{{{{.Task.Slot}}}}`, mount it read-only, or set the maximum to 1")
+    })
+}
+
+/// Why gateways do not see the traffic that a policy depends on.
+pub(crate) fn route_conflict(state: &State, policy: &AutoscalePolicy, spec: &ServiceSpec) -> Option<String> {
+    let has_labels = || {
+        state.cluster().is_some_and(|it| {
+            let labels = http::exposed_labels(&it.settings, spec);
+            !labels.is_empty() && rswarm_routes::labels::is_enabled(&labels) != Some(false)
+        })
+    };
+    let has_route = || !spec.task.is_on_host() && (!spec.endpoint.http.is_empty() || has_labels());
+    let why = if policy.min == 0 && !has_route() {
+        "a minimum of 0 requires an HTTP route, because only requests wake a service; add a route, or raise the minimum"
+    } else if policy.min == 0 && !spec.endpoint.ports.is_empty() {
+        "a minimum of 0 excludes published ports, because they cannot wake a service; remove them, or raise the minimum"
+    } else if policy.rps != 0 && !has_route() {
+        "a request rate target requires an HTTP route; add a route, or use a CPU target"
+    } else {
+        return None;
+    };
+    Some(why.into())
+}
+
+/// Why autoscaling is suspended, and how to resume it.
+pub(crate) fn suspension(service: &Service) -> Option<String> {
+    let autoscale = service.autoscale.as_ref().filter(|it| it.is_suspended)?;
+    let (count, min, max) = (autoscale.replicas, autoscale.policy.min.max(1), autoscale.policy.max);
+    Some(format!(
+        "autoscaling is suspended by a manual count of {count}; a count from {min} to {max} resumes it"
+    ))
+}
+
+/// What a user who changes an autoscaled service may not expect.
+pub(crate) fn warning(service: &Service) -> Option<String> {
+    const IDLE: &str = "only HTTP requests through its routes wake it; while it is idle, connections to its virtual IP are rejected";
+    let text = suspension(service).or_else(|| service.wake_timeout().map(|_| IDLE.into()))?;
+    Some(format!("service {}: {text}", service.spec.name))
+}

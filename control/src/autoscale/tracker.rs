@@ -1,0 +1,213 @@
+//! Decides the count of one service: applies stabilization, growth limits, schedules and idleness to its metrics.
+
+use super::metrics::{self, Recommendation};
+use super::policy::{conflict, parse_schedule};
+use crate::load::{GatewayReports, LoadReports, RequestLoad};
+use crate::model::{Autoscale, Service, Task};
+use crate::orchestrator::format_seconds;
+use crate::spelling::sanitize_for_display;
+use crate::state::State;
+use crate::time::{Timestamp, WallTime};
+use std::cell::OnceCell;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// Within this period, the count grows by [`STEP_REPLICAS`] or doubles.
+const STEP_PERIOD: Duration = Duration::from_secs(15);
+const STEP_REPLICAS: u32 = 4;
+/// The rise of the error rate, in percentage points, that counts against a step.
+const ERROR_RISE: u32 = 2;
+/// How long a step's error rate is remembered. Growth then resumes, in case overload is the cause of the errors.
+const ERROR_MEMORY: Duration = Duration::from_secs(300);
+/// After a longer time without an evaluation, the history is incomplete.
+const GAP_MAX: Duration = Duration::from_secs(30);
+
+/// What a decision is based on.
+pub(super) struct Inputs<'a> {
+    pub(super) state: &'a State,
+    pub(super) service: &'a Service,
+    pub(super) autoscale: &'a Autoscale,
+    pub(super) reports: &'a LoadReports,
+    pub(super) now: Timestamp,
+    pub(super) wall: WallTime,
+    pub(super) gateways: OnceCell<GatewayReports<'a, RequestLoad>>,
+}
+
+impl<'a> Inputs<'a> {
+    fn gateways(&self) -> &GatewayReports<'a, RequestLoad> {
+        self.gateways.get_or_init(|| self.reports.requests(self.state, self.service.id, self.now))
+    }
+
+    /// The highest minimum among the active schedules.
+    fn scheduled(&self) -> Option<Recommendation> {
+        let active = self.autoscale.policy.schedules.iter().filter_map(|text| {
+            let (window, min) = parse_schedule(text).ok()?;
+            window.contains(self.wall).then_some((min, text))
+        });
+        active.max().map(|(replicas, text)| Recommendation { replicas, reason: format!("schedule {text}") })
+    }
+}
+
+/// The leader's memory of one service.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Tracker {
+    since: Timestamp,
+    evaluated_at: Timestamp,
+    /// The recommendations in the stabilization window that no later one reaches, so the first is the highest.
+    peaks: VecDeque<(Timestamp, u32)>,
+    /// The error rates before the latest steps up.
+    steps: Vec<(Timestamp, u32)>,
+    /// When a gateway last announced a request, which its reports may not include yet.
+    pub(super) requested_at: Timestamp,
+    /// The reason for the latest result.
+    pub(super) reason: String,
+}
+
+impl Tracker {
+    /// The count that the service should have now.
+    pub(super) fn decide(&mut self, inputs: &Inputs<'_>) -> Recommendation {
+        let Inputs { state, service, autoscale, now, .. } = *inputs;
+        let current = autoscale.replicas;
+        if self.peaks.is_empty() || now.since(self.evaluated_at).max(self.evaluated_at.since(now)) > GAP_MAX {
+            *self = Self { since: now, peaks: [(now, current)].into(), ..Self::default() };
+        }
+        if let Some(reason) = conflict(state, service) {
+            return Recommendation { replicas: current.max(1), reason };
+        }
+        self.evaluated_at = now;
+        let wanted = if current == 0 { while_idle(inputs) } else { self.follow_load(inputs) };
+        let manual = autoscale.decisions.last().filter(|it| it.author.is_some());
+        if let Some(until) =
+            manual.map(|it| it.at.after(autoscale.policy.scale_down_delay)).filter(|it| *it > now)
+        {
+            let reason = format!("the manual count stays for another {} s", until.since(now).as_secs());
+            return Recommendation { replicas: current, reason };
+        }
+        inputs.scheduled().filter(|it| it.replicas > wanted.replicas).unwrap_or(wanted)
+    }
+
+    fn follow_load(&mut self, inputs: &Inputs<'_>) -> Recommendation {
+        let Inputs { state, service, autoscale, reports, now, .. } = *inputs;
+        let (policy, current) = (&autoscale.policy, autoscale.replicas);
+        let tasks =
+            state.tasks_of(service.id).filter(|it| it.is_live() && it.is_wanted() && !state.is_lost(it));
+        let tasks: Vec<&Task> = tasks.map(|it| &**it).collect();
+        let ready = tasks.iter().filter(|it| it.is_serving()).count();
+        let cpu =
+            policy.cpu_target().map(|percent| metrics::for_cpu(autoscale, percent, &tasks, reports, now));
+        let requests = (policy.rps != 0).then(|| metrics::for_requests(autoscale, ready, inputs.gateways()));
+        let largest = cpu.into_iter().chain(requests).max_by_key(|it| it.replicas);
+        let (needed, mut reason) = largest.map_or((current, String::new()), |it| (it.replicas, it.reason));
+        let wanted = needed.max(policy.min).max(1).min(policy.max);
+        let is_rolling_out = service.held || !service.is_settled() || service.traffic_split().is_some();
+        let peak = self.record(
+            if is_rolling_out { wanted.max(current) } else { wanted },
+            policy.scale_down_delay,
+            now,
+        );
+        // Waking creates a new slot, which would skip the restart delay of a crashing task.
+        let is_restarting = tasks.iter().any(|it| it.start_at > now);
+        if policy.min == 0 && !is_rolling_out && !is_restarting && self.has_become_idle(inputs) {
+            return Recommendation {
+                replicas: 0,
+                reason: format!("no requests for {}", format_seconds(policy.idle_timeout)),
+            };
+        }
+        let (replicas, limit) = if wanted < current && is_rolling_out {
+            (current, "scaling down waits for the rollout")
+        } else if wanted < current {
+            (peak.min(current), "the scale-down delay applies")
+        } else if wanted == current {
+            (current, "")
+        } else if tasks.iter().any(|it| it.node.is_none() && it.status.pending_reason.is_some()) {
+            (current, "growth waits for pending tasks")
+        } else if self.growth_raises_errors(inputs, ready) {
+            (current, "growth is paused, because each step has raised the error rate")
+        } else {
+            (wanted.min(growth_limit(autoscale, now)), "the growth rate is limited")
+        };
+        if replicas != wanted {
+            reason += &format!("; {wanted} needed, but {limit}");
+        } else if needed > wanted {
+            reason += &format!("; {needed} needed, but the maximum is {wanted}");
+        }
+        if policy.min == 0 && replicas == current {
+            reason += &describe_activity(inputs.gateways()).unwrap_or_default();
+        }
+        Recommendation { replicas, reason }
+    }
+
+    /// Adds a recommendation, and returns the highest one in the window.
+    fn record(&mut self, replicas: u32, window: Duration, now: Timestamp) -> u32 {
+        self.peaks.retain(|(at, peak)| *peak > replicas && now.since(*at) < window);
+        self.peaks.push_back((now, replicas));
+        self.peaks[0].1
+    }
+
+    fn has_become_idle(&self, inputs: &Inputs<'_>) -> bool {
+        let (policy, gateways) = (&inputs.autoscale.policy, inputs.gateways());
+        let rise = inputs.autoscale.decisions.iter().rfind(|it| it.to > it.from);
+        let active_at =
+            rise.map_or(Timestamp(0), |it| it.at).max(inputs.service.version_since).max(self.requested_at);
+        inputs.now.since(self.since) >= policy.idle_timeout.min(policy.scale_down_delay)
+            && metrics::is_complete(gateways)
+            && gateways.current.iter().all(|(at, load)| {
+                load.open == 0 && load.idle_for.min(at.since(active_at)) >= policy.idle_timeout
+            })
+    }
+
+    /// Whether the last two steps have each raised the error rate, as when tasks overload their database. If not,
+    /// records the rate for the step that follows.
+    fn growth_raises_errors(&mut self, inputs: &Inputs<'_>, ready: usize) -> bool {
+        self.steps.retain(|(at, _)| inputs.now.since(*at) < ERROR_MEMORY);
+        let Some(errors) = metrics::error_percent(inputs.gateways()) else { return false };
+        if matches!(self.steps[..], [.., (_, first), (_, second)] if first + ERROR_RISE <= second && second + ERROR_RISE <= errors)
+        {
+            return true;
+        }
+        let scaled_at = inputs.service.last_scale_decision().map(|it| it.at);
+        let is_next = self
+            .steps
+            .last()
+            .is_none_or(|(at, _)| Some(*at) <= scaled_at && inputs.now.since(*at) >= STEP_PERIOD);
+        if is_next && ready >= inputs.autoscale.replicas as usize {
+            self.steps.push((inputs.now, errors));
+        }
+        false
+    }
+}
+
+/// The decision to start an idle service.
+pub(super) fn woken_by(client: &str) -> Recommendation {
+    let client = if client.is_empty() { "an unknown client".into() } else { sanitize_for_display(client) };
+    Recommendation { replicas: 1, reason: format!("woken by a request from {client}") }
+}
+
+/// Reports of open requests also wake a service, in case a gateway's call is lost.
+fn while_idle(inputs: &Inputs<'_>) -> Recommendation {
+    match inputs.gateways().current.iter().find(|(_, load)| load.open > 0) {
+        Some((_, load)) => woken_by(&load.last_client),
+        None => Recommendation { replicas: 0, reason: "no requests".into() },
+    }
+}
+
+/// What keeps a service awake, as a suffix for a reason.
+fn describe_activity(gateways: &GatewayReports<'_, RequestLoad>) -> Option<String> {
+    if !metrics::is_complete(gateways) {
+        return Some("; it stays awake until every gateway reports".into());
+    }
+    let loads = gateways.current.iter().map(|(_, load)| load).filter(|it| !it.last_client.is_empty());
+    let last = loads.min_by_key(|it| it.idle_for)?;
+    Some(format!(
+        "; last request from {}, {} s ago",
+        sanitize_for_display(&last.last_client),
+        last.idle_for.as_secs()
+    ))
+}
+
+/// Based on the stored decisions, so that it also holds across a change of leader.
+fn growth_limit(autoscale: &Autoscale, now: Timestamp) -> u32 {
+    let first = autoscale.decisions.iter().find(|it| now.since(it.at) < STEP_PERIOD);
+    let base = first.map_or(autoscale.replicas, |it| it.from);
+    base.saturating_add(base.max(STEP_REPLICAS)).max(autoscale.replicas)
+}
