@@ -3,6 +3,9 @@
 //! Services and networks get their allocations on admission, so they are never without them. Tasks get theirs in the
 //! leader's reconcile pass. A task's addresses are released when its terminal state is applied.
 
+mod slots;
+
+use self::slots::SlotAddresses;
 use crate::ids::{NetworkId, ServiceId};
 use crate::model::{
     Endpoint, EndpointMode, EndpointSpec, Network, Node, NodeStatus, Observed, PendingReason, PortSpec,
@@ -33,14 +36,28 @@ pub(crate) fn allocate(builder: &mut PlanBuilder) {
     new.sort_by_key(|task| task.meta.number);
     crate::quota::hold_back(builder, &mut new);
     let mut used_up = BTreeSet::new();
-    let reserved = if new.is_empty() { BTreeSet::new() } else { static_addresses(builder.state()) };
+    if new.is_empty() {
+        return;
+    }
+    let (requested, slots) = (static_addresses(builder.state()), SlotAddresses::from_state(builder.state()));
+    let reserved = requested.iter().copied().chain(slots.all()).collect();
     for task in new {
-        reclaim_static_addresses(builder, &task);
-        match allocate_addresses(builder.state(), &task, &reserved, &mut used_up) {
+        let mut fixed = slots.inherited_by(builder.state(), &task);
+        fixed.retain(|_, address| !requested.contains(address));
+        fixed.extend(&task.spec.addresses);
+        reclaim_static_addresses(builder, &task, &fixed);
+        match allocate_addresses(builder.state(), &task, &fixed, &reserved, &mut used_up) {
             Ok(addresses) => builder.propose(Change::Allocate { task: task.id, addresses }),
             Err(note) => builder.record_pending_reason(&task, &note, Some(PendingReason::Other)),
         }
     }
+}
+
+/// The addresses that only one slot may use: static addresses, and those of ordered services.
+pub(crate) fn reserved_addresses(state: &State) -> BTreeSet<Ipv4Addr> {
+    let mut reserved = static_addresses(state);
+    reserved.extend(SlotAddresses::from_state(state).all());
+    reserved
 }
 
 /// The static IP addresses that services request for their tasks. The subnets of networks do not overlap.
@@ -51,8 +68,8 @@ pub(crate) fn static_addresses(state: &State) -> BTreeSet<Ipv4Addr> {
 
 /// Frees the static addresses that `task` needs. If a task on a lost node holds one, that task is marked orphaned;
 /// otherwise it would keep the address for a day.
-fn reclaim_static_addresses(builder: &mut PlanBuilder, task: &Task) {
-    for (network, address) in &task.spec.addresses {
+fn reclaim_static_addresses(builder: &mut PlanBuilder, task: &Task, fixed: &BTreeMap<NetworkId, Ipv4Addr>) {
+    for (network, address) in fixed {
         let Some(Owner::Task(holder)) = builder.state().address_owner(*network, *address) else { continue };
         let Some(holder) = builder.state().task(holder).cloned() else { continue };
         if builder.state().is_lost(&holder) && !builder.state().keeps_slot(&holder) {
@@ -70,13 +87,14 @@ fn reclaim_static_addresses(builder: &mut PlanBuilder, task: &Task) {
 fn allocate_addresses(
     state: &State,
     task: &Task,
+    fixed: &BTreeMap<NetworkId, Ipv4Addr>,
     reserved: &BTreeSet<Ipv4Addr>,
     used_up: &mut BTreeSet<NetworkId>,
 ) -> Result<Vec<(NetworkId, Ipv4Addr)>, String> {
     let mut addresses: Vec<(NetworkId, Ipv4Addr)> = Vec::new();
     for id in &task.spec.networks {
         let Some(network) = state.network(*id) else { return Err(format!("network {id} is gone")) };
-        let found = match task.spec.addresses.get(id) {
+        let found = match fixed.get(id) {
             Some(address) => Some(
                 address_in_use_error(state, &task.service_name, *id, *address).map_or(Ok(*address), Err)?,
             ),
@@ -164,29 +182,39 @@ pub(crate) fn allocate_endpoint(
     spec: &ServiceSpec,
     current: &Endpoint,
 ) -> Result<Endpoint, String> {
+    let mut reserved = None;
+    let mut allocate = |current| allocate_vips(state, &spec.task.networks, current, number, &mut reserved);
+    let mapped = spec.endpoint.named.iter().filter(|it| it.ports().is_some());
     Ok(Endpoint {
         vips: match spec.endpoint.mode {
-            EndpointMode::Vip => allocate_vips(state, &spec.task.networks, &current.vips, number)?,
+            EndpointMode::Vip => allocate(Some(&current.vips))?,
             EndpointMode::Dnsrr => BTreeMap::new(),
         },
+        named_vips: mapped
+            .map(|it| Ok((it.name().to_owned(), allocate(current.named_vips.get(it.name()))?)))
+            .collect::<Result<_, String>>()?,
         ports: allocate_ports(state, id, &spec.name, &spec.endpoint, &current.ports)?,
     })
 }
 
 /// Allocates a service's virtual IPs. Existing virtual IPs are kept on networks that it is still attached to.
-pub(crate) fn allocate_vips(
+/// New ones are added to `reserved`, which is computed on first use.
+fn allocate_vips(
     state: &State,
     networks: &[NetworkId],
-    current: &BTreeMap<NetworkId, Ipv4Addr>,
+    current: Option<&BTreeMap<NetworkId, Ipv4Addr>>,
     number: u64,
+    reserved: &mut Option<BTreeSet<Ipv4Addr>>,
 ) -> Result<BTreeMap<NetworkId, Ipv4Addr>, String> {
-    let vip = |id: &NetworkId| match (current.get(id), state.network(*id)) {
+    let vip = |id: &NetworkId| match (current.and_then(|vips| vips.get(id)), state.network(*id)) {
         (Some(vip), _) => Ok((*id, *vip)),
-        (None, Some(network)) => Ok((
-            *id,
-            free_address(state, network, number, &static_addresses(state))
-                .ok_or_else(|| network_exhausted_error(network))?,
-        )),
+        (None, Some(network)) => {
+            let reserved = reserved.get_or_insert_with(|| reserved_addresses(state));
+            let vip = free_address(state, network, number, reserved)
+                .ok_or_else(|| network_exhausted_error(network))?;
+            reserved.insert(vip);
+            Ok((*id, vip))
+        }
         (None, None) => Err(format!("network {id} is gone")),
     };
     networks.iter().map(vip).collect()

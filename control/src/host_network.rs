@@ -24,6 +24,8 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), Rejection> {
         "access to the host network is controlled only by the node's firewall; remove --allow-from".to_owned()
     } else if !endpoint.http.is_empty() {
         "HTTP routes require an overlay network; remove --http".to_owned()
+    } else if !endpoint.named.is_empty() {
+        "named endpoints require an overlay network; remove --endpoint".to_owned()
     } else if endpoint.client_affinity {
         "clients connect directly to a node, without load balancing; remove --client-affinity".to_owned()
     } else if let Some(name) = settings.find(|name| name.starts_with("net.")) {

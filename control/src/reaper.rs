@@ -79,7 +79,12 @@ pub(crate) fn prune_task_history(builder: &mut PlanBuilder, id: ServiceId) {
         // Keep the last task that ran, because it records where the data is and so where the next task must run.
         let follows = tasks.last().is_some_and(|task| task.spec.is_pinned_to_data());
         let ran = ended.iter().rfind(|task| follows && task.status.running_at.is_some()).map(|task| task.id);
-        unwanted.extend(ended[..surplus].iter().map(|task| task.id).filter(|task| Some(*task) != ran));
+        // An ordered slot's next task inherits the addresses of the last task that had any.
+        let is_ordered = service.as_ref().is_some_and(|service| service.ordering().is_some());
+        let allocated =
+            tasks.iter().rfind(|task| is_ordered && !task.addresses.is_empty()).map(|task| task.id);
+        let surplus = ended[..surplus].iter().map(|task| task.id);
+        unwanted.extend(surplus.filter(|task| ![ran, allocated].contains(&Some(*task))));
     }
     for task in unwanted {
         builder.propose(Change::RemoveTask { task });

@@ -20,6 +20,11 @@ pub(crate) fn check_spec_supported(
         has_level(state, level::SERVICE_ALIASES)?;
         require_on_all_nodes(state, level::SERVICE_ALIASES, "support network aliases")?;
     }
+    let named = &spec.endpoint.named;
+    if !named.is_empty() && before.is_none_or(|before| before.endpoint.named != *named) {
+        has_level(state, level::NAMED_ENDPOINTS)?;
+        require_on_all_nodes(state, level::NAMED_ENDPOINTS, "support named endpoints")?;
+    }
     let http = &spec.endpoint.http;
     if !http.is_empty() && before.is_none_or(|before| before.endpoint.http != *http) {
         has_level(state, level::HTTP_ROUTES)?;
@@ -88,6 +93,12 @@ pub(crate) fn check_ca_rotation(state: &State) -> Result<(), Rejection> {
     require_on_all_nodes(state, level::CA_ROTATION, "support CA rotation")
 }
 
+/// Checks that managers can store autoscaling policies, and that all nodes report load.
+pub(crate) fn check_autoscaling(state: &State) -> Result<(), Rejection> {
+    has_level(state, level::AUTOSCALING)?;
+    require_on_all_nodes(state, level::AUTOSCALING, "support autoscaling")
+}
+
 /// Checks that managers can store secrets, configs and credentials.
 pub(crate) fn check_secrets_and_configs(state: &State) -> Result<(), Rejection> {
     has_level(state, level::SECRETS_AND_CONFIGS)
@@ -98,7 +109,7 @@ pub(crate) fn check_stacks(state: &State) -> Result<(), Rejection> {
     has_level(state, level::STACK_RELEASES)
 }
 
-fn require_on_all_nodes(state: &State, needed: u32, what: &str) -> Result<(), Rejection> {
+pub(crate) fn require_on_all_nodes(state: &State, needed: u32, what: &str) -> Result<(), Rejection> {
     let mut present = state.nodes().filter(|node| node.status != NodeStatus::Left);
     match present.find(|node| level::reported_by_node(&node.description) < needed) {
         None => Ok(()),

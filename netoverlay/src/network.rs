@@ -38,6 +38,7 @@ mod gateway_rules;
 mod policy_rules;
 mod sandbox;
 pub(crate) mod uplink;
+mod vip_rules;
 
 pub use filter::Vip;
 pub use gateway_rules::GatewayPorts;

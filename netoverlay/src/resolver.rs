@@ -140,23 +140,25 @@ impl DnsServer {
             let reply = match self.resolve(query, Transport::Udp) {
                 Resolution::Reply(reply) => Some(reply),
                 Resolution::Ignore => None,
-                Resolution::Forward => match self.forward_queue.try_enqueue() {
-                    None => names::servfail_response(query),
-                    Some(entry) => {
-                        let (serving, socket, query) = (self.clone(), socket.clone(), query.to_vec());
-                        self.resolver.tracker.spawn(async move {
-                            tokio::select! {
-                                () = serving.stop.cancelled() => {}
-                                reply = serving.forward_queued(&query, &entry) => {
-                                    if let Some(reply) = reply {
-                                        send(&socket, &reply, from).await;
+                resolution @ (Resolution::Forward | Resolution::FollowCname(_)) => {
+                    match self.forward_queue.try_enqueue() {
+                        None => names::servfail_response(query),
+                        Some(entry) => {
+                            let (serving, socket, query) = (self.clone(), socket.clone(), query.to_vec());
+                            self.resolver.tracker.spawn(async move {
+                                tokio::select! {
+                                    () = serving.stop.cancelled() => {}
+                                    reply = serving.forward_queued(&query, &resolution, &entry) => {
+                                        if let Some(reply) = reply {
+                                            send(&socket, &reply, from).await;
+                                        }
                                     }
                                 }
-                            }
-                        });
-                        None
+                            });
+                            None
+                        }
                     }
-                },
+                }
             };
             if let Some(reply) = reply {
                 send(&socket, &reply, from).await;
@@ -192,29 +194,42 @@ impl DnsServer {
             let reply = match self.resolve(&query, Transport::Tcp) {
                 Resolution::Reply(reply) => Some(reply),
                 Resolution::Ignore => None,
-                Resolution::Forward => self.forward(&query, Transport::Tcp).await,
+                resolution @ (Resolution::Forward | Resolution::FollowCname(_)) => {
+                    self.forward(&query, &resolution, Transport::Tcp).await
+                }
             };
             let Some(reply) = reply else { return Ok(()) };
             timeout(IDLE_TIMEOUT, write_message(&mut connection, &reply)).await??;
         }
     }
 
-    async fn forward_queued(&self, query: &[u8], entry: &QueueEntry) -> Option<Vec<u8>> {
+    async fn forward_queued(
+        &self,
+        query: &[u8],
+        resolution: &Resolution,
+        entry: &QueueEntry,
+    ) -> Option<Vec<u8>> {
         match entry.acquire_permit().await {
-            Some(_permit) => self.forward(query, Transport::Udp).await,
+            Some(_permit) => self.forward(query, resolution, Transport::Udp).await,
             None => names::servfail_response(query),
         }
     }
 
     /// Forwards a query to the container's own servers, or the host's; responds with SERVFAIL if none replies.
-    async fn forward(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+    async fn forward(&self, query: &[u8], resolution: &Resolution, transport: Transport) -> Option<Vec<u8>> {
         let servers = match self.upstreams.is_empty() {
             true => self.resolver.upstreams.borrow().clone(),
             false => self.upstreams.clone(),
         };
-        upstream::query_upstreams(&servers, query, transport)
-            .await
-            .or_else(|| names::servfail_response(query))
+        let reply = match resolution {
+            Resolution::FollowCname(chain) => {
+                let reply =
+                    upstream::query_upstreams(&servers, &chain.upstream_query(query)?, transport).await;
+                reply.and_then(|reply| chain.response(query, &reply, transport))
+            }
+            _ => upstream::query_upstreams(&servers, query, transport).await,
+        };
+        reply.or_else(|| names::servfail_response(query))
     }
 }
 

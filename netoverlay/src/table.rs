@@ -175,6 +175,36 @@ pub struct Service {
     pub draining: Vec<Ipv4Addr>,
     /// The services that may connect to its tasks.
     pub access: Access,
+    /// The weight of a canary.
+    pub split: Option<Split>,
+    /// Its named endpoints, by lowercase name. They take precedence over its name and aliases.
+    pub named: BTreeMap<String, NamedEndpoint>,
+}
+
+/// The share of new connections that a canary gets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Split {
+    /// The share, from 0 to 100.
+    pub percent: u8,
+    /// The addresses of the canary's backends.
+    pub canaries: BTreeSet<Ipv4Addr>,
+}
+
+/// The container port for each port of a virtual IP.
+pub type PortMap = BTreeMap<(Protocol, u16), u16>;
+
+/// What a named endpoint of a service resolves to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NamedEndpoint {
+    /// A virtual IP that accepts only these ports.
+    Mapped(Ipv4Addr, PortMap),
+    /// The service's backends.
+    Headless {
+        /// Additional tasks.
+        unready: Vec<Ipv4Addr>,
+    },
+    /// Another name.
+    Cname(String),
 }
 
 impl Service {
@@ -190,7 +220,18 @@ impl Service {
             backends: Vec::new(),
             draining: Vec::new(),
             access: Access::Open,
+            split: None,
+            named: BTreeMap::new(),
         }
+    }
+
+    /// The service's own virtual IP, and those of its named endpoints with their port maps.
+    pub fn vips(&self) -> impl Iterator<Item = (Ipv4Addr, Option<&PortMap>)> {
+        let mapped = self.named.values().filter_map(|endpoint| match endpoint {
+            NamedEndpoint::Mapped(vip, ports) => Some((*vip, Some(ports))),
+            NamedEndpoint::Headless { .. } | NamedEndpoint::Cname(_) => None,
+        });
+        self.vip.map(|vip| (vip, None)).into_iter().chain(mapped)
     }
 }
 
@@ -261,6 +302,8 @@ pub struct PublishedPort {
     pub client_affinity: bool,
     /// The tasks that take new connections now.
     pub backends: Vec<Backend>,
+    /// The weight of a canary.
+    pub split: Option<Split>,
 }
 
 impl PublishedPort {
@@ -379,7 +422,7 @@ impl Table {
             })?;
         }
         for service in &self.services {
-            if let Some(vip) = service.vip {
+            for (vip, _) in service.vips() {
                 check_address(service.network, vip)?;
                 twice(addresses.insert((service.network, vip)), &|| {
                     format!("address {vip} of network {}", service.network)

@@ -96,6 +96,7 @@ fn table() -> Result<Table> {
         target_port: TARGET_PORT,
         proxy_protocol: false,
         client_affinity: false,
+        split: None,
         backends: (1..NODES)
             .map(|n| Backend { node: topology::id(n), address: topology::container_address(n) })
             .collect(),

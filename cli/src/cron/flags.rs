@@ -53,7 +53,7 @@ impl CronOptions {
 const SERVICE_ONLY: [(&[&str], &str); 2] = [
     (&["update_", "rollback_"], "cron jobs have no rolling updates; a change applies to the next run"),
     (
-        &["publish", "http", "allow_from", "endpoint_mode", "client_affinity"],
+        &["publish", "http", "allow_from", "endpoint", "client_affinity"],
         "cron jobs have no ports or virtual IP; see `rswarm service create`",
     ),
 ];

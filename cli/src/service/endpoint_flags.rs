@@ -7,7 +7,8 @@ use clap::ValueEnum;
 use rswarm_client::{Client, lists};
 use rswarm_control::admission::{Joined, NetworkRef, Rejection};
 use rswarm_control::model::{
-    DEFAULT_NAMESPACE, EndpointMode, EndpointSpec, PortSpec, ServiceSpec, namespace_of, qualify,
+    DEFAULT_NAMESPACE, EndpointMode, EndpointSpec, NamedEndpoint, PortSpec, ServiceSpec, namespace_of,
+    qualify,
 };
 use rswarm_formats::short::{port, port_range};
 use std::collections::BTreeSet;
@@ -44,6 +45,34 @@ impl EndpointOptions {
             };
         }
         spec.client_affinity = client_affinity.unwrap_or(spec.client_affinity);
+    }
+}
+
+/// The options of `update` for named endpoints.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct NamedEndpointChanges {
+    /// Add or replace a DNS name: web=80:8080 maps ports; also NAME=headless, NAME=cname:HOST and NAME=none
+    #[arg(long, visible_alias = "endpoint", value_name = "NAME=PORTS")]
+    endpoint_add: Vec<NamedEndpoint>,
+    /// Remove a named endpoint
+    #[arg(long, value_name = "NAME")]
+    endpoint_rm: Vec<String>,
+}
+
+impl NamedEndpointChanges {
+    pub fn apply(self, spec: &mut EndpointSpec) -> Result<(), Failure> {
+        let Self { endpoint_add: mut added, endpoint_rm: removed } = self;
+        if let Some(name) = removed.iter().find(|name| spec.find_named(name).is_none()) {
+            return Err(Failure::general(format!("--endpoint-rm: the service has no endpoint named {name}")));
+        }
+        spec.named.retain(|it| !removed.iter().any(|name| it.name().eq_ignore_ascii_case(name)));
+        for endpoint in &mut spec.named {
+            if let Some(index) = added.iter().position(|it| it.name() == endpoint.name()) {
+                *endpoint = added.remove(index);
+            }
+        }
+        spec.named.extend(added);
+        Ok(())
     }
 }
 

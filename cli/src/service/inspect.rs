@@ -58,7 +58,7 @@ fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<
     writeln!(out, "\nID:\t\t{}", service.id)?;
     writeln!(out, "Name:\t\t{}", spec.name)?;
     write_key_values(out, "Labels", &spec.labels)?;
-    match spec.mode {
+    match service.effective_mode() {
         Mode::Replicated { replicas } => writeln!(out, "Service Mode:\tReplicated\n Replicas:\t{replicas}")?,
         Mode::Global => writeln!(out, "Service Mode:\tGlobal")?,
         Mode::ReplicatedJob { completions, .. } => {
@@ -66,6 +66,10 @@ fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<
             writeln!(out, " Max concurrent:\t{}", spec.mode.max_concurrency())?;
         }
         Mode::GlobalJob { .. } => writeln!(out, "Service Mode:\tGlobalJob")?,
+    }
+    if let Some(autoscale) = &service.autoscale {
+        let state = if autoscale.is_suspended { " (suspended)" } else { "" };
+        writeln!(out, " Autoscaling:\t{}{state}", autoscale.policy)?;
     }
     if spec.mode.is_job() {
         writeln!(out, " Iteration:\t{}", service.spec_version)?;
@@ -82,6 +86,7 @@ fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<
     if service.pending.is_some() {
         writeln!(out, "Pending Update:\twaiting for dependencies")?;
     }
+    super::strategy::write_strategy(out, service)?;
     update_config(out, "Update", &spec.update)?;
     update_config(out, "Rollback", &spec.rollback)?;
     write_task(out, service, names)?;
@@ -95,6 +100,12 @@ fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<
     }
     for (network, vip) in &service.endpoint.vips {
         writeln!(out, "Virtual IP:\t{vip} on {}", named(network))?;
+    }
+    for endpoint in &spec.endpoint.named {
+        writeln!(out, "Endpoint:\t{endpoint}")?;
+        for (network, vip) in service.endpoint.named_vips.get(endpoint.name()).into_iter().flatten() {
+            writeln!(out, " Virtual IP:\t{vip} on {}", named(network))?;
+        }
     }
     writeln!(out, "Endpoint Mode:\t{}", service.spec.endpoint.mode.name())?;
     if !service.endpoint.ports.is_empty() {
@@ -121,13 +132,22 @@ pub fn write_task(out: &mut String, service: &Service, names: &BTreeMap<String, 
     }
     write_placement(out, task)?;
     write_restart_policy(out, task)?;
+    write_optional_field(out, "In Place", task.restart.in_place.then_some("true"))?;
     let on_node_loss = match task.node_loss_policy() {
         OnNodeLoss::Replace if service.stays_with_host_path() => "wait, unless its host paths are shared",
         policy => policy.name(),
     };
     writeln!(out, "On Node Loss:\t{on_node_loss}")?;
-    for container in &task.containers {
+    for (index, container) in task.containers.iter().enumerate() {
         writeln!(out, "ContainerSpec:\n Image:\t\t{}", container.pinned_image())?;
+        if task.containers.len() > 1 {
+            writeln!(out, " Name:\t\t{} ({})", container.name, container.role)?;
+        }
+        if index > 0 {
+            let (limits, reservations) = task.container_resources(index);
+            write_resources(out, " Reservations", &reservations)?;
+            write_resources(out, " Limits", &limits)?;
+        }
         list(out, "Command", &container.command)?;
         list(out, "Args", &container.args)?;
         let env: Vec<String> =

@@ -42,6 +42,8 @@ pub struct Update {
     registry: RegistryOptions,
     #[command(flatten)]
     changes: SpecChanges,
+    #[command(flatten)]
+    canary: super::strategy::CanaryOptions,
 }
 
 /// The options that change a service's spec.
@@ -96,6 +98,8 @@ pub struct SpecChanges {
     #[arg(long, value_name = "SERVICE[:PORT[/PROTOCOL]]")]
     allow_from_rm: Vec<Allow>,
     #[command(flatten)]
+    named_endpoints: super::endpoint_flags::NamedEndpointChanges,
+    #[command(flatten)]
     http: super::http_flags::HttpChanges,
     /// Add or replace a mount
     #[arg(long, value_name = "type=bind|tmpfs,…", value_parser = mount)]
@@ -115,11 +119,14 @@ pub struct SpecChanges {
     common: CommonOptions,
     #[command(flatten)]
     health_options: HealthOptions,
+    #[command(flatten)]
+    pod_options: super::pod_flags::PodOptions,
 }
 
 impl Update {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let Self { service: name, abandon_data, force, rollback, dry, wait, registry, changes } = self;
+        let Self { service: name, abandon_data, force, rollback, dry, wait, registry, changes, canary } =
+            self;
         if rollback {
             return super::revisions::roll_back(cx, &name, None, abandon_data, &dry, &wait).await;
         }
@@ -127,14 +134,22 @@ impl Update {
         let mut client = cx.client().await?;
         let service = find(&mut client, &name).await.with_context(what)?;
         let mut spec = service.spec.clone();
+        let replicas = changes.common.replicas;
         changes.update_spec(cx, &mut client, &mut spec).await.with_context(what)?;
+        canary.apply(&service, &mut spec);
         Arc::make_mut(&mut spec.task).force += u64::from(force);
         let request = pb::UpdateServiceRequest { abandon_data, ..build_request(&service, &spec) };
         if dry.is_enabled() {
+            super::autoscale::check_dry_run(&service, replicas)?;
             return dry.print_plan(cx, &mut client, What::UpdateService(request)).await.with_context(what);
         }
         registry.store_credentials(cx, &mut client, &spec).await?;
-        let updated = client.control.update_service(request).await.into_message().with_context(what)?;
+        let mut updated = client.control.update_service(request).await.into_message().with_context(what)?;
+        if let Some(replicas) = replicas.filter(|it| service.ignores_replicas(*it)) {
+            let scaled = super::autoscale::scale(&mut client, &service, replicas).await;
+            let scaled = scaled.with_context(|| format!("`{name}` is updated, but cannot be scaled"))?;
+            (updated.changed, updated.version, updated.warnings) = (true, scaled.version, scaled.warnings);
+        }
         cx.print_warnings(&updated.warnings)?;
         wait.print_notes(cx, &updated.images)?;
         writeln!(cx.out, "{name}")?;
@@ -227,6 +242,7 @@ impl SpecChanges {
             }
         }
         update_list(allow, &removed, self.allow_from_add);
+        self.named_endpoints.apply(&mut spec.endpoint)?;
 
         let task = Arc::make_mut(&mut spec.task);
         update_list(&mut task.placement.constraints, &self.constraint_rm, self.constraint_add);
@@ -253,6 +269,7 @@ impl SpecChanges {
         }
         container.labels.extend(self.container_label_add);
         container.mounts.retain(|mount| !self.mount_rm.iter().any(|target| is_mounted_at(mount, target)));
+        container.remove_unused_subpaths();
         for added in self.mount_add {
             match container.mounts.iter_mut().find(|mount| is_mounted_at(mount, added.target())) {
                 Some(mount) => *mount = added,
@@ -260,6 +277,7 @@ impl SpecChanges {
             }
         }
         self.health_options.apply(container)?;
+        self.pod_options.apply(container)?;
         self.lists.apply(&mut container.options);
         self.contents.apply(&mut container.options);
         self.common.apply(spec)?;

@@ -107,6 +107,7 @@ pub fn sample_service(name: &str) -> Service {
         expired_at: None,
         endpoint: Endpoint {
             vips: [(network, Ipv4Addr::new(10, 0, 1, 2))].into(),
+            named_vips: Default::default(),
             ports: vec![PublishedPort {
                 published: 8080,
                 target: 80,
@@ -120,6 +121,7 @@ pub fn sample_service(name: &str) -> Service {
         rebalance: None,
         declaration: None,
         held: false,
+        autoscale: None,
         pins_host_paths: false,
         pending: None,
         rollout: Default::default(),

@@ -257,6 +257,7 @@ fn check_template(job: &ServiceSpec) -> Result<(), Rejection> {
     }
     let exclusive = [
         ("published ports", !job.endpoint.ports.is_empty()),
+        ("named endpoints", !job.endpoint.named.is_empty()),
         ("HTTP routes", !job.endpoint.http.is_empty()),
         ("static addresses", !job.task.addresses.is_empty()),
     ];

@@ -8,8 +8,10 @@ mod api_socket;
 mod attachment;
 mod author;
 mod authorization;
+mod autoscale;
 mod backup;
 mod cluster;
+mod containers;
 mod content;
 mod cron;
 pub(crate) mod cron_recovery;
@@ -26,12 +28,15 @@ mod node;
 mod offline;
 mod payload_owners;
 mod pending;
+mod pod_options;
 mod profile;
 mod references;
 mod restore;
 mod service;
 mod set;
 mod stop;
+mod strategy;
+mod sync;
 mod uploads;
 mod validate;
 mod volume;
@@ -62,6 +67,9 @@ pub use offline::EmptyCluster;
 pub(crate) use pending::activate_pending_spec;
 pub use profile::{LOG_BYTES_MIN, LOG_FILES_MAX, log_bytes, log_options};
 pub use restore::{BootstrapNode, RESTORE_INDEX_OFFSET, RestoredCluster, restore, restore_number_offset};
+pub use set::synced::qualified_set;
+pub(crate) use set::synced::{drifted_objects, matches_release, record_unchanged};
+pub use sync::{SyncAction, find_sync, sync_rollback_targets};
 pub use uploads::introduced as introduced_uploads;
 pub use volume::VolumeAction;
 
@@ -97,10 +105,14 @@ pub enum Request {
     UpdateService { service: String, version: Option<u64>, spec: ServiceSpec, networks: Vec<String> },
     /// Change a service's number of replicas.
     ScaleService { service: String, replicas: u32 },
+    /// Set or remove a service's autoscaling policy.
+    SetAutoscale { service: String, version: Option<u64>, policy: Option<crate::model::AutoscalePolicy> },
     /// Roll back to an earlier spec of a service; by default the previous one.
     RollbackService { service: String, to: Option<u64> },
     /// Pause an update, or resume it.
     PauseUpdate { service: String, pause: bool },
+    /// Promote a service's canary.
+    PromoteCanary { service: String },
     /// A request with the name of its author as the client sent it, for the service's history.
     By { author: String, request: Box<Request> },
     /// A request with a policy for volume data that services would lose access to.
@@ -111,6 +123,8 @@ pub enum Request {
     ChangeBackup { volume: String, action: BackupAction, now: WallTime },
     /// Manage a namespace.
     ChangeNamespace { name: String, action: crate::namespaces::NamespaceAction },
+    /// Manage a sync.
+    ChangeSync { name: String, action: SyncAction },
     /// Manage a cron job.
     ChangeCronJob { name: String, action: CronAction, now: WallTime },
     /// Move the tasks of these services, or of all, to the nodes on which they would be placed now.
@@ -182,9 +196,12 @@ pub enum Request {
 /// retries.
 pub fn admit(state: &State, request: &Request, now: Timestamp) -> AdmissionResult {
     let (mut changes, response) = dispatch_request(state, request, request.data_policy(), now)?;
+    changes.extend(strategy::check(state, &changes, now)?);
+    autoscale::check(state, &changes, now)?;
     let for_data = data_guard::check(state, &changes, request.data_policy(), now)?;
     changes.extend(for_data);
     changes.extend(crate::namespaces::check(state, &changes)?);
+    changes.extend(sync::record_manual_changes(state, request, &changes, now));
     Ok((changes, response))
 }
 
@@ -211,17 +228,22 @@ fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: T
         Request::ChangeVolume { name, action } => volume::apply_action(state, name, action, now),
         Request::ChangeBackup { volume, action, now } => backup::change(state, volume, action, *now),
         Request::ChangeNamespace { name, action } => namespace::change(state, name, action, now),
+        Request::ChangeSync { name, action } => sync::change(state, name, action, now),
         Request::ChangeCronJob { name, action, now } => cron::change(state, name, action, *now),
         Request::CreateService { spec, networks } => service::create(state, spec, networks, now),
         Request::UpdateService { service, version, spec, networks } => {
-            service::update(state, service, *version, spec, networks)
+            autoscale::update(state, service, *version, spec, networks)
                 .map(|it| pending::update_pending_specs(state, it))
         }
         Request::ScaleService { service, replicas } => {
             service::scale(state, service, *replicas).map(|it| pending::update_pending_specs(state, it))
         }
+        Request::SetAutoscale { service, version, policy } => {
+            autoscale::set_policy(state, service, *version, policy.as_ref())
+        }
         Request::RollbackService { service, to } => pending::rollback(state, service, *to),
         Request::PauseUpdate { service, pause } => service::pause(state, service, *pause),
+        Request::PromoteCanary { service } => strategy::promote(state, service, now),
         Request::Rebalance { services } => rebalance::admit(state, services, now),
         Request::By { author, request } => {
             let (mut changes, response) = dispatch_request(state, request, policy, now)?;

@@ -13,6 +13,11 @@ use crate::state::State;
 /// Maximum length of a DNS label, in bytes (RFC 1035, 2.3.4).
 const LABEL_MAX: usize = 63;
 
+/// Maximum number of named endpoints of a service.
+const ENDPOINTS_MAX: usize = 16;
+/// Maximum number of ports that they map in total. Each is a load balancing rule on every node of the network.
+const MAPPED_PORTS_MAX: usize = 64;
+
 /// A name by which containers find a service on one network.
 #[derive(Clone, Copy, PartialEq)]
 struct DiscoveryName<'a> {
@@ -27,6 +32,7 @@ pub(super) fn check(
     before: Option<&ServiceSpec>,
 ) -> Result<(), Rejection> {
     check_label_lengths(spec, before)?;
+    check_named_endpoints(spec)?;
     let has = |network: NetworkId, name: DiscoveryName<'_>| {
         before.is_some_and(|before| discovery_names(before, network).any(|own| own == name))
     };
@@ -63,11 +69,31 @@ pub(super) fn check(
     Ok(())
 }
 
+fn check_named_endpoints(spec: &ServiceSpec) -> Result<(), Rejection> {
+    let named = &spec.endpoint.named;
+    if named.len() > ENDPOINTS_MAX {
+        return invalid(format!("endpoint: too many named endpoints (maximum {ENDPOINTS_MAX})"));
+    }
+    if named.iter().filter_map(|it| it.ports()).flatten().count() > MAPPED_PORTS_MAX {
+        return invalid(format!("endpoint: too many mapped ports (maximum {MAPPED_PORTS_MAX} per service)"));
+    }
+    let mut seen = std::collections::BTreeSet::new();
+    match named.iter().map(|it| it.name()).find(|name| !seen.insert(*name)) {
+        Some(name) => invalid(format!(
+            "endpoint {name} is defined twice; list its ports together: {name}=80:8080,443:8443"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Named endpoints can be shared like aliases, even one that replaces the service's own name.
 fn discovery_names(spec: &ServiceSpec, network: NetworkId) -> impl Iterator<Item = DiscoveryName<'_>> {
     let joins = spec.task.networks.contains(&network);
     let own = joins.then_some(DiscoveryName { text: local_name(&spec.name), is_alias: false });
     let aliases = spec.endpoint.aliases.get(&network).into_iter().flatten();
-    own.into_iter().chain(aliases.map(|alias| DiscoveryName { text: alias, is_alias: true }))
+    let named = spec.endpoint.named.iter().filter(move |_| joins).map(|it| it.name());
+    let shared = aliases.map(String::as_str).chain(named).map(|text| DiscoveryName { text, is_alias: true });
+    own.filter(|own| spec.endpoint.find_named(own.text).is_none()).into_iter().chain(shared)
 }
 
 /// Why a service cannot claim `name` while another service has `held`; `None` if it can. Services can share aliases.

@@ -135,9 +135,10 @@ pub fn required_parts(
     parts
 }
 
-/// Whether any port is published, or any service has a route.
+/// Whether any port is published, or gateways have a route or a webhook to serve.
 pub fn is_published(state: &State) -> bool {
     state.services().any(|service| has_clients(state, service))
+        || http::webhooks::hosts(state).next().is_some()
 }
 
 /// Whether the cluster-wide inputs to routing are unchanged, so that unchanged services keep the same HTTP routes.
@@ -326,7 +327,9 @@ pub fn removes_backends(before: &State, after: &State) -> bool {
     let gone = || {
         before.service_map().diff(after.service_map()).any(|change| {
             let (old, new) = before_and_after(change);
-            old.is_some() && old.map(|service| &service.endpoint) != new.map(|service| &service.endpoint)
+            old.is_some()
+                && old.map(|it| (&it.endpoint, it.traffic_split()))
+                    != new.map(|it| (&it.endpoint, it.traffic_split()))
         })
     };
     let serves = |task: &Arc<Task>| traffic_state(task) == TrafficState::Serving;
@@ -497,6 +500,10 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
         legacy_http_routes: Vec::new(),
         http_labels: Labels::new(),
         http_source: None,
+        split: service.traffic_split(),
+        is_autoscaled: false,
+        wake_timeout: None,
+        named: Vec::new(),
     };
     match part {
         DirectoryPart::Nodes => None,
@@ -515,6 +522,8 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
                 legacy_http_routes: http,
                 http_labels,
                 http_source,
+                is_autoscaled: service.autoscale.is_some(),
+                wake_timeout: service.wake_timeout(),
                 ..reached
             }
         }),
@@ -529,6 +538,7 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
                     .filter(|_| !service.spec.task.addresses.contains_key(&network)),
                 discovery: DiscoverySettings::from_service(service),
                 allow_list: spec.allow.clone(),
+                named: names::named_entries(service, network),
                 ..reached
             })
         }

@@ -1,14 +1,18 @@
 //! The endpoint directory: endpoint data that is identical for all nodes, split into parts. Each node subscribes to the
 //! parts that it needs and derives its own [`EndpointTable`] from them, so a change is computed and encoded only once.
 
-use super::names::{self, DiscoverySettings};
+use super::names::{self, DiscoverySettings, NamedEntry};
+use super::split::standby_versions;
 use super::{Backend, EndpointTable, NetworkTable, PublishedPort, Route, RoutedService, ServiceEntry};
 use crate::http::HttpSource;
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
-use crate::model::{self, Allow, ChallengeResponse, HttpRoute, Labels, Network, NodeStatus, PortMode, Slot};
+use crate::model::{
+    self, Allow, ChallengeResponse, HttpRoute, Labels, Network, NodeStatus, PortMode, Slot, TrafficSplit,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The placeholder service ID in gateway entries. No real service has this ID.
 pub const GATEWAY_SERVICE_ID: ServiceId = ServiceId(0);
@@ -89,6 +93,14 @@ pub struct ServiceAccess {
     pub http_labels: Labels,
     /// The source of its routes. Supersedes `legacy_http_routes` and `http_labels`. Leaders below level 7 omit it.
     pub http_source: Option<HttpSource>,
+    /// How new connections are divided between a canary and the other tasks.
+    pub split: Option<TrafficSplit>,
+    /// Whether gateways report its load for autoscaling.
+    pub is_autoscaled: bool,
+    /// How long a request that finds no task waits for one, if the service scales from zero.
+    pub wake_timeout: Option<Duration>,
+    /// Its named endpoints; only in a network's part.
+    pub named: Vec<NamedEntry>,
 }
 
 impl ServiceAccess {
@@ -211,11 +223,10 @@ impl EndpointDirectory {
             let is_lost = |row: &TaskEntry| {
                 self.nodes.get(&row.node).is_none_or(|node_entry| node_entry.status.is_lost())
             };
-            let backends: Vec<Backend> = self
-                .usable_backends(&rows, reached.fails_open, me)
-                .into_iter()
-                .map(|(_, backend)| backend)
-                .collect();
+            let mut backends: Vec<Backend> =
+                self.listed_backends(&rows, reached, me).into_iter().map(|(_, backend)| backend).collect();
+            let is_standby = standby_versions(&backends, reached.split);
+            backends.retain(|backend| !is_standby(backend.spec_version));
             // A task on a suspect node gets no new connections but keeps existing ones: its node may be back soon.
             let is_used = |address| backends.iter().any(|backend| backend.address == address);
             let keeps = |((_, address), row): &&(NetworkAddress, TaskEntry)| match row.traffic_state {
@@ -224,7 +235,12 @@ impl EndpointDirectory {
                 TrafficState::Routed => false,
             };
             let draining = rows.iter().filter(keeps).map(|((_, address), _)| *address).collect();
+            let lists_unready = reached.named.iter().any(NamedEntry::includes_unready);
+            let unready = rows.iter().filter(|((_, address), row)| {
+                lists_unready && !is_lost(row) && !is_standby(row.spec_version) && !is_used(*address)
+            });
             ServiceEntry {
+                unready: unready.map(|((_, address), _)| *address).collect(),
                 service: *service,
                 name: reached.name.clone(),
                 aliases: reached.aliases.clone(),
@@ -234,9 +250,27 @@ impl EndpointDirectory {
                 draining,
                 allow_list: reached.allow_list.clone(),
                 stack: reached.discovery.stack.clone(),
+                split: reached.split,
+                named: reached.named.clone(),
             }
         };
         section.services.iter().map(entry).collect()
+    }
+
+    /// The usable backends of a service. A canary at 0% is no substitute for suspect or unhealthy stable tasks, so
+    /// the two sides are then judged separately.
+    fn listed_backends(
+        &self,
+        rows: &[(NetworkAddress, TaskEntry)],
+        access: &ServiceAccess,
+        me: NodeId,
+    ) -> Vec<(u32, Backend)> {
+        let Some(split) = access.split.filter(|split| split.percent == 0) else {
+            return self.usable_backends(rows, access.fails_open, me);
+        };
+        let (canary, stable): (Vec<_>, Vec<_>) =
+            rows.iter().copied().partition(|(_, row)| row.spec_version == split.spec_version);
+        [stable, canary].iter().flat_map(|side| self.usable_backends(side, access.fails_open, me)).collect()
     }
 
     /// The tasks to which `me` can send new connections. A node's own tasks stay usable when the managers lose contact
@@ -289,7 +323,7 @@ impl EndpointDirectory {
         let mut rows = group_by_service(section);
         let reached = |(service, access): (&ServiceId, &'a ServiceAccess)| {
             let rows = rows.remove(service).unwrap_or_default();
-            let usable = self.usable_backends(&rows, access.fails_open, me);
+            let usable = self.listed_backends(&rows, access, me);
             let exposing = rows.iter().filter(|(_, row)| row.exposed_port != 0);
             let exposed_ports = exposing.map(|((_, address), row)| (*address, row.exposed_port)).collect();
             // All backends are on one network.
@@ -334,6 +368,7 @@ fn published_ports(reached: &[ExposedService<'_>], me: NodeId) -> Vec<PublishedP
                 vni: *vni,
                 backends,
                 host_ip: port.host_ip,
+                split: access.split,
             });
         }
     }
@@ -344,8 +379,14 @@ fn published_ports(reached: &[ExposedService<'_>], me: NodeId) -> Vec<PublishedP
 fn routed_services(reached: &[ExposedService<'_>]) -> Vec<RoutedService> {
     let service = |of: &ExposedService<'_>| {
         let port_of = |backend: &Backend| of.exposed_ports.get(&backend.address).copied().unwrap_or_default();
-        let newest = of.backends.iter().map(|backend| (backend.spec_version, port_of(backend))).max();
-        let exposed_port = newest.map_or(0, |(_, port)| port);
+        // A canary whose image exposes another port must not take all requests.
+        let canary = of.access.split.filter(|split| split.percent < 100).map(|split| split.spec_version);
+        let newest = of
+            .backends
+            .iter()
+            .map(|it| (Some(it.spec_version) != canary, it.spec_version, port_of(it)))
+            .max();
+        let exposed_port = newest.map_or(0, |(.., port)| port);
         let source = of.access.http_source.clone();
         let names_port = |label: &String| label.to_ascii_lowercase().ends_with(".server.port");
         // While an update changes the image's port, requests for that port go to the new tasks.
@@ -361,6 +402,9 @@ fn routed_services(reached: &[ExposedService<'_>]) -> Vec<RoutedService> {
             exposed_port,
             vni: of.vni,
             backends: backends.copied().collect(),
+            split: of.access.split,
+            is_autoscaled: of.access.is_autoscaled,
+            wake_timeout: of.access.wake_timeout,
         }
     };
     reached.iter().filter(|of| of.access.is_routed()).map(service).collect()

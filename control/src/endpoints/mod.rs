@@ -6,7 +6,10 @@
 
 mod delta;
 mod directory;
+#[cfg(test)]
+mod discovery_tests;
 mod names;
+mod split;
 
 pub(crate) use delta::is_routed;
 pub use delta::{
@@ -17,19 +20,22 @@ pub use directory::{
     DeltaMismatch, DirectoryPart, EndpointDirectory, GATEWAY_SERVICE_ID, NetworkAddress, NodeEntry, Section,
     ServiceAccess, TaskEntry, TrafficState,
 };
-pub use names::DiscoverySettings;
+pub use names::{DiscoverySettings, NamedEntry};
+pub use split::remove_standby;
 
 use crate::assignment;
 use crate::http::{self, HttpSource, RouteCandidate};
 use crate::ids::{NetworkId, NodeId, ServiceId};
 use crate::model::{
-    Allow, ChallengeResponse, HttpRoute, Labels, Network, NodeStatus, PortMode, Protocol, Service, Slot, Task,
+    Allow, ChallengeResponse, HttpRoute, Labels, Network, NodeStatus, PortMode, Protocol, Service, Slot,
+    Task, TrafficSplit,
 };
 use crate::state::State;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The endpoint table of one node.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -94,6 +100,12 @@ pub struct ServiceEntry {
     pub allow_list: Vec<Allow>,
     /// Its stack; may be empty.
     pub stack: String,
+    /// How new connections are divided between a canary and the other tasks.
+    pub split: Option<TrafficSplit>,
+    /// Its named endpoints.
+    pub named: Vec<NamedEntry>,
+    /// Addresses of live tasks that are not ready; only if a named endpoint includes them.
+    pub unready: Vec<Ipv4Addr>,
 }
 
 /// A task that may be given new connections.
@@ -131,6 +143,8 @@ pub struct PublishedPort {
     pub backends: Vec<Backend>,
     /// The only address on which the node listens; `None` means all.
     pub host_ip: Option<IpAddr>,
+    /// How new connections are divided between a canary and the other tasks.
+    pub split: Option<TrafficSplit>,
 }
 
 /// A service that defines HTTP routes, or middlewares for other services' routes.
@@ -152,6 +166,12 @@ pub struct RoutedService {
     pub vni: u32,
     /// Tasks that may be given new connections, by address.
     pub backends: Vec<Backend>,
+    /// How new connections are divided between a canary and the other tasks.
+    pub split: Option<TrafficSplit>,
+    /// Whether gateways report its load for autoscaling.
+    pub is_autoscaled: bool,
+    /// How long a request that finds no task waits for one, if the service scales from zero.
+    pub wake_timeout: Option<Duration>,
 }
 
 /// The routes of each of these services, in the same order.

@@ -3,8 +3,8 @@
 
 use super::Route;
 use super::directory::{NodeEntry, Section, ServiceAccess, TaskEntry, TrafficState};
-use crate::ids::{NodeId, TaskId};
-use crate::model::{STACK_LABEL, Service, Slot, Task, local_name};
+use crate::ids::{NetworkId, NodeId, TaskId};
+use crate::model::{EndpointKind, NamedEndpoint, STACK_LABEL, Service, Slot, Task, local_name, namespace_of};
 use crate::template::Placeholders;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -24,6 +24,34 @@ pub struct DiscoverySettings {
     pub hostname: String,
     /// The domain name of its containers; may be empty.
     pub domainname: String,
+    /// Whether it is an ordered service, whose slots have the names of StatefulSet pods.
+    pub is_ordered: bool,
+}
+
+/// A named endpoint on one network.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedEntry {
+    /// The endpoint.
+    pub endpoint: NamedEndpoint,
+    /// Its virtual IP, if it maps ports.
+    pub vip: Option<Ipv4Addr>,
+}
+
+impl NamedEntry {
+    pub(super) fn includes_unready(&self) -> bool {
+        *self.endpoint.kind() == EndpointKind::Headless { includes_unready: true }
+    }
+}
+
+pub(super) fn named_entries(service: &Service, network: NetworkId) -> Vec<NamedEntry> {
+    let vip = |name: &str| service.endpoint.named_vips.get(name)?.get(&network).copied();
+    service
+        .spec
+        .endpoint
+        .named
+        .iter()
+        .map(|it| NamedEntry { vip: vip(it.name()), endpoint: it.clone() })
+        .collect()
 }
 
 impl DiscoverySettings {
@@ -33,6 +61,7 @@ impl DiscoverySettings {
             stack: service.spec.labels.get(STACK_LABEL).cloned().unwrap_or_default(),
             hostname: container.and_then(|it| it.hostname.clone()).unwrap_or_default(),
             domainname: container.map(|it| it.options.domainname.clone()).unwrap_or_default(),
+            is_ordered: service.ordering().is_some(),
         }
     }
 }
@@ -62,9 +91,16 @@ pub(super) fn add(
     for ((_, address), row) in &section.tasks {
         let (Some(service), Some(node)) = (section.services.get(&row.service), home(row)) else { continue };
         let Some(route) = routes.get_mut(address) else { continue };
-        let fills_slot = serves(row) || row.fails_startup_probe && !served.contains(&(row.service, row.slot));
+        // The slot of an ordered service has one address, whatever the state of its task.
+        let is_ordered = service.discovery.is_ordered;
+        if is_ordered {
+            route.dns_names = ordered_dns_names(service, row.slot);
+        }
+        let fills_slot = is_ordered
+            || serves(row)
+            || row.fails_startup_probe && !served.contains(&(row.service, row.slot));
         if fills_slot {
-            route.dns_names = slot_dns_names(service, row.slot);
+            route.dns_names.extend(slot_dns_names(service, row.slot));
         }
         let hostname =
             hostname(service, row, node).filter(|_| fills_slot || service.discovery.hostname.is_empty());
@@ -74,7 +110,9 @@ pub(super) fn add(
         route.dns_names.extend(hostname.into_iter().chain(qualified));
         // Under Compose, a process can bind to its service's name. Other tasks still resolve that name to the service.
         if service.fails_open && node.id == me {
-            route.dns_names.extend(service_dns_names(service).map(str::to_owned));
+            let is_plain =
+                |name: &&str| !service.named.iter().any(|it| it.endpoint.name().eq_ignore_ascii_case(name));
+            route.dns_names.extend(service_dns_names(service).filter(is_plain).map(str::to_owned));
         }
     }
 }
@@ -87,9 +125,28 @@ fn service_dns_names(service: &ServiceAccess) -> impl Iterator<Item = &str> {
 fn slot_dns_names(service: &ServiceAccess, slot: Slot) -> Vec<String> {
     let all = service_dns_names(service);
     let stack = &service.discovery.stack;
-    let short = local_name(&service.name).strip_prefix(stack).and_then(|rest| rest.strip_prefix('_'));
-    let container = short.map(|short| format!("{stack}-{short}-{slot}"));
+    let container = name_in_stack(service).map(|short| format!("{stack}-{short}-{slot}"));
     all.flat_map(|name| [format!("{name}.{slot}"), format!("{slot}.{name}")]).chain(container).collect()
+}
+
+/// `db-0.db`, and `db-0.NAME` for each headless endpoint, with and without the namespace.
+fn ordered_dns_names(service: &ServiceAccess, slot: Slot) -> Vec<String> {
+    let endpoints = service.named.iter().map(|it| &it.endpoint);
+    let headless =
+        endpoints.filter(|it| matches!(it.kind(), EndpointKind::Headless { .. })).map(NamedEndpoint::name);
+    let namespace = namespace_of(&service.name);
+    let mut names = Vec::new();
+    for own in name_in_stack(service).into_iter().chain([local_name(&service.name)]) {
+        for domain in headless.clone().filter(|it| *it != own).chain([own]) {
+            names.extend([format!("{own}-{slot}.{domain}"), format!("{own}-{slot}.{domain}.{namespace}")]);
+        }
+    }
+    names
+}
+
+/// `web` for the service `shop_web` of the stack `shop`.
+fn name_in_stack(service: &ServiceAccess) -> Option<&str> {
+    local_name(&service.name).strip_prefix(&service.discovery.stack)?.strip_prefix('_')
 }
 
 /// A task's hostname for DNS. `None` if it equals the node's hostname, which must keep resolving to the machine.

@@ -47,7 +47,7 @@ impl FromStr for Allow {
 }
 
 /// `5432`, `5432/tcp` or `53/udp`.
-fn parse_port(text: &str) -> Option<(u16, Protocol)> {
+pub(super) fn parse_port(text: &str) -> Option<(u16, Protocol)> {
     let (port, protocol) = match text.split_once('/') {
         None => (text, Protocol::Tcp),
         Some((port, "tcp")) => (port, Protocol::Tcp),

@@ -1,6 +1,6 @@
 //! The names, addresses and ports at which a service is reached.
 
-use super::{Allow, HttpRoute};
+use super::{Allow, HttpRoute, NamedEndpoint};
 use crate::ids::NetworkId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -23,6 +23,8 @@ declare! {
         pub aliases: BTreeMap<NetworkId, BTreeSet<String>> [level 5] [json elsewhere],
         /// The service's HTTP routes, served on every node.
         pub http: Vec<HttpRoute> [level 6] [json "Http"],
+        /// The named endpoints. Each takes precedence over the service's own name or alias, if they are equal.
+        pub named: Vec<NamedEndpoint> [level 7] [json "NamedEndpoints"],
     }
 }
 
@@ -86,6 +88,8 @@ declare! {
         pub vips: BTreeMap<NetworkId, Ipv4Addr>,
         /// The published ports, in the order of the spec.
         pub ports: Vec<PublishedPort>,
+        /// The virtual IPs of each named endpoint that maps ports.
+        pub named_vips: BTreeMap<String, BTreeMap<NetworkId, Ipv4Addr>> [level 7],
     }
 }
 
@@ -108,7 +112,19 @@ declare! {
     }
 }
 
+impl Endpoint {
+    /// The virtual IPs of the service and of its named endpoints.
+    pub fn all_vips(&self) -> impl Iterator<Item = (&NetworkId, &Ipv4Addr)> {
+        self.vips.iter().chain(self.named_vips.values().flatten())
+    }
+}
+
 impl EndpointSpec {
+    /// The named endpoint with this name.
+    pub fn find_named(&self, name: &str) -> Option<&NamedEndpoint> {
+        self.named.iter().find(|it| it.name().eq_ignore_ascii_case(name))
+    }
+
     /// Whether clients outside of the cluster reach the service.
     pub fn has_clients(&self) -> bool {
         !self.ports.is_empty() || !self.http.is_empty()

@@ -4,12 +4,14 @@ mod access;
 mod account;
 mod api_socket;
 mod audit;
+mod autoscale;
 mod backup;
 mod certificate;
 mod cluster;
 mod cluster_volume;
 mod constraint;
 mod container;
+mod container_group;
 mod content;
 mod cron;
 mod declaration;
@@ -23,10 +25,12 @@ mod image_volumes;
 pub mod legacy;
 pub(crate) mod matching;
 mod name;
+mod named_endpoint;
 mod namespace;
 mod network;
 mod node;
 mod placement;
+mod pod_options;
 pub(crate) mod problem_kind;
 mod profile;
 mod rollout;
@@ -37,7 +41,10 @@ mod set;
 mod signal;
 mod spelling;
 mod stop_grace;
+mod strategy;
+mod strategy_update;
 mod subnet;
+mod sync;
 mod task;
 mod task_reason;
 mod transition;
@@ -49,6 +56,7 @@ pub use access::{Allow, ParseAllowError};
 pub use account::*;
 pub use api_socket::*;
 pub use audit::AuditRecord;
+pub use autoscale::{Autoscale, AutoscalePolicy, ScaleDecision};
 pub use backup::{
     BackupPolicy, BackupRepository, BackupResult, BackupRun, BackupSpec, BackupVerification, Consistency,
     Retention, StoredSnapshot,
@@ -64,6 +72,7 @@ pub use container::{
     Bounds, ContainerSpec, EnvVar, IoBound, Mount, Propagation, Resources, RestartCondition, Swap,
 };
 pub use container::{OnNodeLoss, RestartPolicy, TaskResources, TaskSpec};
+pub use container_group::*;
 pub use content::{
     CERTIFICATE_LABEL, Content, ContentFile, ContentKind, ContentVersion, OnChange, Payload, RedactedBytes,
 };
@@ -75,13 +84,14 @@ pub use generic::{
     GenericResource, GenericResourceRequest, GenericResources, ParseGenericResourceError, ResourceClaims,
     format_generic_resources, parse_node_resources,
 };
-pub use health::{Health, HealthCheck, HealthSpec, HealthTest, HttpProbe, Probe, Readiness};
+pub use health::{GrpcProbe, Health, HealthCheck, HealthSpec, HealthTest, HttpProbe, Probe, Readiness};
 pub use http::{
     EXPOSE_LABEL, HttpReference, HttpRoute, HttpSettings, InternalCa, ParseHttpRouteError, auth_host,
 };
 pub use identity::{AccessRole, Grant, Identity, IdentityKind};
 pub use image_volumes::{image_volume_paths, is_generated_volume_name};
 pub use name::*;
+pub use named_endpoint::{EndpointKind, InvalidEndpoint, NamedEndpoint};
 pub use namespace::*;
 pub use network::{HOST_NETWORK, Network};
 pub use node::{Availability, Description, HTTP_LABEL, Node, NodeCondition, NodeStatus, Role};
@@ -91,6 +101,7 @@ pub use placement::{
     Platform,
 };
 pub use placement::{Taint, Toleration, WEIGHT_MAX};
+pub use pod_options::{FieldFile, LifecycleHook, ScratchMount, TaskField, is_subpath};
 pub use profile::{
     Device, DnsConfig, HOST_GATEWAY_ADDR, LOG_DRIVERS, LogDriver, RuntimeOptions, Seccomp, Ulimit, Userns,
     is_namespaced, parse_cdi_name,
@@ -103,7 +114,9 @@ pub use service::{Mode, Rebalance, Revision, Service, ServiceSpec};
 pub use set::{ContentSpec, DeclaredService, DeclaredSet, Joined, NetworkSpec, Release};
 pub use signal::signal_number;
 pub use spelling::Spelling;
+pub use strategy::*;
 pub use subnet::{ParseSubnetError, Subnet};
+pub use sync::*;
 pub use task::{Desired, Observed, Slot, Task, TaskStatus};
 pub use task_reason::{PendingReason, TaskReason};
 pub use transition::{Actor, Step, Transition};
@@ -132,11 +145,16 @@ macro_rules! each_declared {
             OnConflict Upload PendingSpec ReleaseOutcome Rollout HttpSettings InternalCa Spelling
             ComposeProject CopyLocation MoveStage StaleCopy Volume VolumeCopy VolumeKind VolumeMove VolumeOrigin
             VolumeReport VolumeScope VolumeState PendingReason TaskReason
+            Canary CanaryConfig CanaryPhase RolloutStrategy SlotOrdering StableRevision UpdateOptions
             Schedule CronJob CronRun CronRunState CronSpec Overlap
+            FieldFile GrpcProbe LifecycleHook ScratchMount TaskField
+            Autoscale AutoscalePolicy ScaleDecision
             BackupPolicy BackupRepository
             BackupResult BackupRun BackupSpec BackupVerification Consistency Retention StoredSnapshot
+            ContainerResources ContainerRole ContainerState ContainerStatus
             AccessRole Grant Identity IdentityKind AuditRecord
             Account AccessSettings HashedToken LoginSession OidcSettings
+            GitSync SyncSpec SyncSecrets SyncCommit SyncedStack SyncDeadline SyncState
             Namespace AdmissionPolicy TaskDefaults
         }
     };

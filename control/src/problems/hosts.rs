@@ -1,6 +1,7 @@
 //! Host problems: the conditions that nodes report, and host routes that overlap a network.
 
 use super::{Kind, Problem, Severity, Subject};
+use crate::level;
 use crate::model::{Network, Node, NodeCondition, NodeStatus, Subnet};
 use crate::state::State;
 use crate::{address_pools, conditions};
@@ -18,9 +19,35 @@ pub(super) fn condition_problems(state: &State) -> Vec<Problem> {
                 .map(|condition| condition_problem(Some(state), subject(), condition)),
         );
     }
+    found.extend(state.nodes().filter_map(|node| outdated_overlay(state, node)));
     let overlaps = subnet_overlaps(state, state.nodes().map(AsRef::as_ref));
     found.extend(overlaps.iter().map(|condition| condition_problem(None, Subject::Cluster, condition)));
     found
+}
+
+/// Admission rejects these features while a node is too old, but such a node can join later.
+fn outdated_overlay(state: &State, node: &Node) -> Option<Problem> {
+    if node.status != NodeStatus::Ready
+        || level::reported_by_node(&node.description) >= level::NAMED_ENDPOINTS
+    {
+        return None;
+    }
+    let ignored = state.services().find_map(|service| {
+        let features = [
+            (!service.spec.endpoint.named.is_empty(), "named endpoints"),
+            (service.traffic_split().is_some(), "canary weights"),
+            (service.ordering().is_some(), "the DNS names of ordered slots"),
+        ];
+        features.into_iter().find_map(|(is_used, feature)| is_used.then_some(feature))
+    })?;
+    Some(Problem {
+        severity: Severity::Degraded,
+        kind: Kind::Network,
+        subject: Subject::Node(node.hostname.clone(), node.id),
+        since: None,
+        message: format!("its rswarm version ignores {ignored}, which services use; upgrade it"),
+        command: "rswarm node ls".into(),
+    })
 }
 
 /// Converts a condition to the problem that `status` lists. If `state` is given, a peer is named by its hostname.

@@ -99,6 +99,8 @@ declare! {
         StartCronRun { name: String, number: u64, run: CronRun } [level 7],
         /// Creates, updates or removes a backup policy; the version is 0 if there was none.
         SetBackupPolicy { volume: String, version: u64, policy: Option<Box<BackupPolicy>> } [level 7],
+        /// Creates, updates or removes a sync; the version is 0 if there was none.
+        SetSync { name: String, version: u64, sync: Option<Box<crate::model::GitSync>> } [level 7],
         /// Creates, updates or removes a namespace; the version is 0 if there was none.
         SetNamespace { name: String, version: u64, namespace: Option<Box<Namespace>> } [level 7],
         /// Advances a namespace's sequence, so that concurrent requests are checked against its quotas in log order.
@@ -179,6 +181,22 @@ declare! {
         /// Sets or drops a service's pending spec. `version` is `None` if an earlier change in the same proposal
         /// modified the service.
         SetPending { service: ServiceId, version: Option<u64>, pending: Option<Box<PendingSpec>> } [level 7],
+        /// Sets a service's autoscaling policy and moves its count into the range, or drops both. `version` is as in
+        /// `SetPending`.
+        SetAutoscale {
+            service: ServiceId,
+            version: Option<u64>,
+            policy: Option<Box<crate::model::AutoscalePolicy>>,
+            is_declared: bool,
+        } [level 7],
+        /// Sets the count of an autoscaled service. It has an author if a user chose the count.
+        SetReplicas {
+            service: ServiceId,
+            version: Option<u64>,
+            replicas: u32,
+            reason: String,
+            author: Option<String>,
+        } [level 7],
         /// Stops the run of a job at its deadline.
         ExpireJob { service: ServiceId, spec_version: u64 },
         /// Removes a service, with its name, addresses and ports, at once; its tasks are marked for removal.
@@ -282,6 +300,8 @@ impl Change {
         match self {
             Self::UpdateNode { node, .. } | Self::RemoveNode { node, .. } => Some(node.0),
             Self::UpdateService { service, .. }
+            | Self::SetAutoscale { service, .. }
+            | Self::SetReplicas { service, .. }
             | Self::SetPending { service, .. }
             | Self::RemoveService { service, .. } => Some(service.0),
             Self::UpdateNetwork { network, .. } | Self::ShareNetwork { network, .. } => Some(network.0),
@@ -356,6 +376,7 @@ declare! {
         pub ready: Option<bool>,
         pub exposed_port: u16 [level 7],
         pub closed_ports: Vec<u16> [level 7],
+        pub containers: Vec<crate::model::ContainerStatus> [level 7],
         /// The reason code for the error, or for the message if there is no error.
         pub reason: Option<TaskReason> [level 7],
     }
@@ -367,7 +388,7 @@ impl Report {
         if level >= 7 {
             self
         } else {
-            Self { exposed_port: 0, closed_ports: Vec::new(), reason: None, ..self }
+            Self { exposed_port: 0, closed_ports: Vec::new(), containers: Vec::new(), reason: None, ..self }
         }
     }
 
@@ -379,6 +400,7 @@ impl Report {
             || self.reason != status.reason
             || self.exit_code != status.exit_code
             || self.pid != status.pid
+            || self.containers != status.containers
             || self.health != status.health
             || (self.exposed_port, &self.closed_ports) != (status.exposed_port, &status.closed_ports)
             || self.ready.is_some_and(|ready| ready == status.unready);

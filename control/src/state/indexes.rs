@@ -30,7 +30,7 @@ impl State {
         for reference in service.spec.http_references() {
             *self.http_references.entry(reference).or_default() += 1;
         }
-        for (network, vip) in &service.endpoint.vips {
+        for (network, vip) in service.endpoint.all_vips() {
             self.take_address(*network, *vip, Owner::Service(service.id));
         }
     }
@@ -42,7 +42,7 @@ impl State {
                 self.http_references.insert(reference, others);
             }
         }
-        for (network, vip) in &service.endpoint.vips {
+        for (network, vip) in service.endpoint.all_vips() {
             self.addresses.remove(&(*network, *vip));
         }
     }

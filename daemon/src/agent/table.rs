@@ -3,7 +3,7 @@
 use super::route_ports::TargetPorts;
 use rswarm_control::endpoints as cluster_table;
 use rswarm_control::ids::{NetworkId, NodeId, ServiceId};
-use rswarm_control::model::{Allow, Protocol, local_name};
+use rswarm_control::model::{Allow, EndpointKind, Protocol, TrafficSplit, local_name};
 use rswarm_control::policy;
 use rswarm_netoverlay::table as overlay;
 use std::collections::BTreeMap;
@@ -71,6 +71,8 @@ pub fn to_overlay_table(
                 client_affinity: service.client_affinity,
                 backends: service.backends.iter().map(|backend| backend.address).collect(),
                 draining: service.draining.clone(),
+                split: to_overlay_split(service.split, &service.backends),
+                named: service.named.iter().filter_map(|it| to_overlay_name(it, service)).collect(),
                 access: access_policy(entry.network.isolated, service, targets),
             });
         }
@@ -110,6 +112,7 @@ pub fn to_overlay_table(
             client_affinity: port.client_affinity,
             network,
             target_port: port.target,
+            split: to_overlay_split(port.split, &port.backends),
             backends,
         });
     }
@@ -160,6 +163,33 @@ fn access_policy(
     overlay::Access::Only(allow.iter().map(entry).chain(gateways).collect())
 }
 
+fn to_overlay_split(
+    split: Option<TrafficSplit>,
+    backends: &[cluster_table::Backend],
+) -> Option<overlay::Split> {
+    let TrafficSplit { spec_version, percent } = split?;
+    let canaries =
+        backends.iter().filter(|it| it.spec_version == spec_version).map(|it| it.address).collect();
+    Some(overlay::Split { percent, canaries })
+}
+
+fn to_overlay_name(
+    entry: &cluster_table::NamedEntry,
+    service: &cluster_table::ServiceEntry,
+) -> Option<(String, overlay::NamedEndpoint)> {
+    let endpoint = match entry.endpoint.kind() {
+        EndpointKind::Ports(ports) => {
+            let ports = ports.iter().map(|((port, of), target)| ((to_overlay_protocol(*of), *port), *target));
+            overlay::NamedEndpoint::Mapped(entry.vip?, ports.collect())
+        }
+        EndpointKind::Headless { includes_unready } => overlay::NamedEndpoint::Headless {
+            unready: if *includes_unready { service.unready.clone() } else { Vec::new() },
+        },
+        EndpointKind::Cname(host) => overlay::NamedEndpoint::Cname(host.clone()),
+    };
+    Some((entry.endpoint.name().to_owned(), endpoint))
+}
+
 fn to_overlay_protocol(protocol: Protocol) -> overlay::Protocol {
     match protocol {
         Protocol::Tcp => overlay::Protocol::Tcp,
@@ -187,6 +217,9 @@ mod tests {
             draining: Vec::new(),
             allow_list: Vec::new(),
             stack: String::new(),
+            split: None,
+            named: Vec::new(),
+            unready: Vec::new(),
         };
         let routed = TargetPorts::from([(ServiceId(7), [8080].into()), (ServiceId(8), [9090].into())]);
         let port = Some((overlay::Protocol::Tcp, 8080));

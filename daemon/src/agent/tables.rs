@@ -236,6 +236,7 @@ mod tests {
             service_name: "web".into(),
             proxy_protocol: false,
             client_affinity: false,
+            split: None,
             vni: 0,
             backends: Vec::new(),
             host_ip: None,

@@ -108,7 +108,9 @@ impl_to_value! {
     Allow, Constraint, HttpRoute, IpAddr, TaskId, Toleration => |value| value.to_string();
     EndpointMode, FailureAction, PlacementStrategy, OnNodeLoss, PortMode => |value| value.name();
     Protocol, RestartCondition, UpdateOrder, UpdateState => |value| value.name();
+    NamedEndpoint => |endpoint| endpoint.to_string();
     Condition => |condition| condition.word();
+    CanaryPhase => |phase| phase.word();
 }
 
 impl<T: ToValue> ToValue for Option<T> {

@@ -25,10 +25,14 @@ pub fn render_service_with(
         let address = address(*network, *at);
         Struct::new("VirtualIP").with("NetworkID", network.to_string()).with("Addr", address)
     };
+    let named_vips = service.endpoint.named_vips.iter();
+    let named_vips =
+        named_vips.flat_map(|(name, vips)| vips.iter().map(move |it| vip(it).with("Name", name)));
     let endpoint = Struct::new("Endpoint")
         .with("Spec", service.spec.endpoint.keys())
         .with_nonempty("Ports", service.endpoint.ports.iter().map(render_published_port).collect::<Vec<_>>())
-        .with_nonempty("VirtualIPs", service.endpoint.vips.iter().map(vip).collect::<Vec<_>>());
+        .with_nonempty("VirtualIPs", service.endpoint.vips.iter().map(vip).collect::<Vec<_>>())
+        .with_nonempty("NamedVirtualIPs", named_vips.collect::<Vec<_>>());
     super::base_object("Service", service.id, &service.meta)
         .with("Spec", spec(&service.spec))
         .with_nonempty("PreviousSpec", service.previous.last().map(|previous| spec(&previous.spec)))
@@ -37,6 +41,7 @@ pub fn render_service_with(
         .with("Revision", service.revision)
         .with_nonempty("Author", Some(service.author.clone()).filter(|author| !author.is_empty()))
         .with_nonempty("JobStatus", service.spec.mode.is_job().then(|| job_status(service)))
+        .with_nonempty("Autoscale", service.autoscale.as_ref().map(|autoscale| autoscale.keys()))
         .with_nonempty("UpdateStatus", service.update_status.to_value())
 }
 
@@ -100,7 +105,15 @@ pub(super) fn main_container(containers: &[ContainerSpec]) -> Option<Value> {
 }
 
 pub(super) fn render_sidecars(containers: &[ContainerSpec]) -> Vec<Value> {
-    containers.iter().skip(1).map(ToValue::to_value).collect()
+    let render = |container: &ContainerSpec| {
+        let rendered = container.keys().with("Name", &container.name).with("Role", container.role.word());
+        let rendered = rendered
+            .with_nonempty("AwaitHealthy", container.awaits_healthy)
+            .with_nonempty("Limits", container.resources.limits.keys())
+            .with_nonempty("Reservations", container.resources.reservations.keys());
+        Value::from(rendered.with_nonempty("LogDriver", container.options.log.keys()))
+    };
+    containers.iter().skip(1).map(render).collect()
 }
 
 pub(super) fn pinned_image(container: &ContainerSpec) -> String {

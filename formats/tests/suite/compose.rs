@@ -144,6 +144,11 @@ const CONTAINER: &[Case] = &[
     ("credential_spec: {file: spec.json}", |_| ()),
     ("develop: {watch: []}", |_| ()),
     ("expose: [80]", |_| ()),
+    ("pre_stop: [{command: a b, user: root}]", |s| {
+        let action = Some(rswarm_control::model::Probe::Command(vec!["a".into(), "b".into()]));
+        let hook = rswarm_control::model::LifecycleHook { action, user: "root".into(), ..Default::default() };
+        container(s).options.pre_stop = vec![hook];
+    }),
     ("ipc: host", |s| container(s).options.host_ipc = true),
     ("logging: {driver: syslog, options: {tag: web}}", |_| ()),
     ("pid: host", |s| container(s).options.host_pid = true),
@@ -155,6 +160,7 @@ const CONTAINER: &[Case] = &[
     ("privileged: true", |s| container(s).options.privileged = true),
     ("pull_policy: always", |_| ()),
     ("pull_refresh_after: 1h", |_| ()),
+    ("x-endpoints: web=80:8080", |s| s.endpoint.named = vec!["web=80:8080".parse().expect("valid")]),
     ("x-on-unhealthy: keep", |s| container(s).keeps_unhealthy = true),
     ("env_file: more.env\n    environment: {A: own}", |s| {
         container(s).env = env(&[("A", "own"), ("B", "own/abc"), ("PASSWORD", "pa")]);
@@ -377,6 +383,7 @@ fn every_applied_key_is_tested() {
         "network_mode",
         "networks",
         "profiles",
+        "x-autoscale",
         "x-cron",
     ];
     let lines = CONTAINER.iter().chain(SERVICE).map(|(line, _)| line.split(':').next().unwrap_or_default());
@@ -416,7 +423,7 @@ fn rejections_say_what_to_do() {
         ("volumes: [{type: cluster, source: data, target: /data}]", "expected volume, bind or tmpfs"),
         ("networks: [back]", "add it under `networks:`"),
         ("networks: {front: {ipv4_address: 10.0.0.5}}", "`ipv4_address` needs a subnet"),
-        ("network_mode: 'service:db'", "attach both to the same network"),
+        ("network_mode: 'container:db'", "attach both to the same network"),
         ("secrets: [kee]", "did you mean `key`?"),
         ("secrets: [{source: key, mode: 0999}]", "use octal"),
         ("depends_on: [dbb]", "the file has no service `dbb`; did you mean `db`?"),
@@ -743,6 +750,11 @@ fn no_shape_of_a_value_panics() {
                 Some("services") if key.path.contains(".deploy.") => {
                     format!("services:\n  a:\n    image: b\n    deploy:\n      {name}: {shape}\n")
                 }
+                Some("services") if key.path.contains(".x-autoscale.") => {
+                    format!(
+                        "services:\n  a:\n    image: b\n    x-autoscale:\n      max: 2\n      {name}: {shape}\n"
+                    )
+                }
                 Some("services") if key.path.contains(".x-cron.") => {
                     format!("services:\n  a:\n    image: b\n    x-cron:\n      {name}: {shape}\n")
                 }
@@ -790,5 +802,29 @@ fn a_kubernetes_manifest_gets_one_error_that_identifies_it() {
         assert_eq!(errors.len(), 1, "{errors:?}");
         assert!(errors[0].starts_with("compose.yaml:2: kind: this is a Kubernetes manifest"), "{errors:?}");
         assert!(errors[0].contains("docs/from-kubernetes.md"), "{errors:?}");
+    }
+}
+
+#[test]
+fn services_that_share_a_network_namespace_become_one_task() {
+    let project = |app: &str| {
+        declared(&format!(
+            "services:\n  vpn: {{image: a}}\n  db: {{image: b}}\n  web: {{image: c, depends_on: [app]}}\n  \
+             app: {{image: d, network_mode: 'service:vpn', {app}}}\n  \
+             setup: {{image: e, network_mode: 'service:vpn', x-role: init, depends_on: [db]}}\n"
+        ))
+    };
+    let valid = project("mem_limit: 8m, depends_on: {vpn: {condition: service_healthy}}");
+    assert_eq!(diagnostics(&valid, Outcome::Rejected), [""; 0]);
+    assert_eq!(Vec::from_iter(valid.services.keys()), ["shop_db", "shop_vpn", "shop_web"]);
+    let vpn = &valid.services["shop_vpn"].spec;
+    assert_eq!(vpn.task.start_stages(), [[2], [0], [1]]);
+    assert_eq!(vpn.task.container_resources(1).0.memory_bytes, 8 << 20);
+    assert!(vpn.task.restart.in_place && vpn.depends_on.contains_key("shop_db"));
+    assert!(valid.services["shop_web"].spec.depends_on.contains_key("shop_vpn"));
+    for (app, expected) in
+        [("ports: ['80:80']", "set it there"), ("x-role: init, depends_on: [vpn]", "starts later")]
+    {
+        assert!(diagnostics(&project(app), Outcome::Rejected).concat().contains(expected), "{app}");
     }
 }

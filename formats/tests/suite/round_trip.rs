@@ -16,13 +16,27 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 /// The keys that Docker's clients do not know, and therefore drop when they change a service.
-const OURS: [&str; 33] = [
+const OURS: &[&str] = &[
     "Scheduling",
     "OptionalDependencies",
     "KeepUnhealthy",
     "Privileged",
     "HostPID",
     "HostIPC",
+    "Scratch",
+    "Subpaths",
+    "ContentDirectories",
+    "FieldEnv",
+    "FieldFiles",
+    "ExpandVariables",
+    "PostStart",
+    "PreStop",
+    "StartupProbe",
+    "LivenessOnly",
+    "FSGroup",
+    "RunAsGroup",
+    "RunAsNonRoot",
+    "AsEnv",
     "HostIP",
     "IPv4Address",
     "Affinities",
@@ -44,6 +58,7 @@ const OURS: [&str; 33] = [
     "Devices",
     "ClientAffinity",
     "AllowFrom",
+    "NamedEndpoints",
     "ProxyProtocol",
     "DependsOn",
     "Version",
@@ -179,6 +194,8 @@ pub(crate) fn drop_keys(json: &mut Json) {
 /// The spec, with valid values replacing those that admission rejects or that JSON cannot represent.
 pub(crate) fn possible(mut spec: ServiceSpec) -> ServiceSpec {
     spec.spelling = None;
+    spec.strategy.iter_mut().for_each(|strategy| strategy.once = Default::default());
+    spec.strategy.take_if(|strategy| *strategy == Default::default());
     spec.defaults = Default::default();
     let task = Arc::make_mut(&mut spec.task);
     task.containers.truncate(1);
@@ -186,6 +203,8 @@ pub(crate) fn possible(mut spec: ServiceSpec) -> ServiceSpec {
         task.containers.push(ContainerSpec::new("x"));
     }
     task.containers.iter_mut().for_each(container);
+    let first = &mut task.containers[0];
+    (first.role, first.awaits_healthy, first.resources) = Default::default();
     resources(&mut task.resources);
     signed(&mut task.force);
     let address = task.addresses.values().next().copied();
@@ -267,6 +286,12 @@ fn container(container: &mut ContainerSpec) {
             *name = "SIGHUP".into();
         }
     }
+    profile.scratch.iter_mut().for_each(|mount| signed(&mut mount.size_bytes));
+    profile.startup_probe.iter_mut().for_each(|startup| probe(&mut startup.probe));
+    for hook in profile.post_start.iter_mut().chain(&mut profile.pre_stop) {
+        hook.action.iter_mut().for_each(probe);
+        hook.env.iter_mut().for_each(|variable| variable.name = word(&variable.name));
+    }
     profile.shm_bytes.iter_mut().for_each(signed);
     some(&mut profile.shm_bytes);
     profile.log.name.take_if(|name| name.is_empty());
@@ -275,7 +300,7 @@ fn container(container: &mut ContainerSpec) {
 fn probe(probe: &mut Probe) {
     match probe {
         Probe::Command(args) if args.is_empty() => args.push("x".into()),
-        Probe::Command(_) | Probe::Shell(_) => {}
+        Probe::Command(_) | Probe::Shell(_) | Probe::Grpc(_) => {}
         Probe::Http(request) => (request.path, request.port) = ("/".into(), request.port.max(1)),
         Probe::Tcp(port) => *port = (*port).max(1),
     }

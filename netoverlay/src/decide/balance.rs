@@ -49,27 +49,68 @@ pub fn round_robin_order<B: Clone>(
 }
 
 /// The order in which a connection to a published port tries the tasks. With client affinity, the order is derived
-/// from the client and task addresses, so all nodes agree without storing state. Otherwise it is round robin.
+/// from the client and task addresses, so all nodes agree without storing state. Otherwise it is round robin. A
+/// traffic split picks a side by weight, and the other side is the fallback.
 pub fn backend_order(
     port: &PublishedPort,
     client: IpAddr,
     rotation: usize,
     suspects: &BTreeSet<NodeId>,
 ) -> Vec<Backend> {
-    let node_of = |backend: &Backend| Some(backend.node.clone());
-    if !port.client_affinity {
-        return round_robin_order(&port.backends, rotation, suspects, node_of);
+    let bucket = port.client_affinity.then(|| client_bucket(client));
+    let order = |backends: &[Backend]| {
+        let node_of = |backend: &Backend| Some(backend.node.clone());
+        let Some(bucket) = bucket else { return round_robin_order(backends, rotation, suspects, node_of) };
+        let mut backends = backends.to_vec();
+        backends
+            .sort_by_key(|backend| Reverse((rendezvous_weight(bucket, backend.address), backend.address)));
+        round_robin_order(&backends, 0, suspects, node_of)
+    };
+    let Some(split) = &port.split else { return order(&port.backends) };
+    // All ports share the rotation. Multiples of the golden ratio stay evenly distributed at any stride.
+    let point = bucket.map_or((rotation as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15), |bucket| {
+        rendezvous_weight(bucket, Ipv4Addr::UNSPECIFIED)
+    });
+    let prefers_canary = ((point >> 32) * 100) >> 32 < u64::from(split.percent);
+    let (first, second): (Vec<_>, Vec<_>) =
+        candidates(port).cloned().partition(|it| split.canaries.contains(&it.address) == prefers_canary);
+    let mut backends = [order(&first), order(&second)].concat();
+    backends.sort_by_key(|backend| suspects.contains(&backend.node));
+    backends
+}
+
+/// The backends that a connection to a published port may try: all except a canary at 0%.
+pub fn candidates(port: &PublishedPort) -> impl Iterator<Item = &Backend> {
+    let standby = port.split.as_ref().filter(|split| split.percent == 0);
+    port.backends.iter().filter(move |it| standby.is_none_or(|split| !split.canaries.contains(&it.address)))
+}
+
+/// The backends that a connection to a published port may try first.
+pub fn first_choices(port: &PublishedPort, suspects: &BTreeSet<NodeId>) -> Vec<Backend> {
+    let mut usable =
+        usable_backends(&Vec::from_iter(candidates(port).cloned()), suspects, |it| Some(it.node.clone()));
+    if let Some(split) = port.split.as_ref().filter(|split| split.percent >= 100)
+        && usable.iter().any(|it| split.canaries.contains(&it.address))
+    {
+        usable.retain(|it| split.canaries.contains(&it.address));
     }
-    let bucket = match client.to_canonical() {
+    usable
+}
+
+/// Which of the numbers below 100 select a canary at a virtual IP. They are spread out, and a greater weight only adds
+/// numbers.
+pub fn canary_numbers(percent: u8) -> impl Iterator<Item = u32> {
+    (0..100).filter(move |number| (number * 61 + 50) % 100 < u32::from(percent))
+}
+
+fn client_bucket(client: IpAddr) -> u32 {
+    match client.to_canonical() {
         IpAddr::V4(client) => u32::from(client),
         // The whole address is hashed, because many clients may share a prefix.
         IpAddr::V6(client) => client.segments().iter().fold(0, |bucket: u32, segment| {
             bucket.rotate_left(5).wrapping_mul(0x9e37_79b1) ^ u32::from(*segment)
         }),
-    };
-    let mut backends = port.backends.clone();
-    backends.sort_by_key(|backend| Reverse((rendezvous_weight(bucket, backend.address), backend.address)));
-    round_robin_order(&backends, 0, suspects, node_of)
+    }
 }
 
 /// The number of hash buckets over which clients with affinity are spread.
@@ -162,6 +203,7 @@ mod tests {
             client_affinity: true,
             backends: tasks.iter().copied().map(backend).collect(),
             host_ip: None,
+            split: None,
         };
         let (five, four) = (port(&[2, 3, 4, 5, 6]), port(&[6, 5, 3, 2]));
         let clients: Vec<IpAddr> = (0..=255u8)

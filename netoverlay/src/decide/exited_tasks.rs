@@ -106,6 +106,7 @@ mod tests {
                 target_port: 80,
                 proxy_protocol: false,
                 client_affinity: false,
+                split: None,
                 backends: backends
                     .iter()
                     .map(|address| Backend { node: NodeId::new("a"), address: *address })

@@ -3,6 +3,11 @@
 //! DNS servers.
 //!
 //! A container resolves only the names of its own namespace. On a shared network, `web.shop` is `web` in `shop`.
+//! `web.shop.svc` and `web.shop.svc.cluster.local` also work inside `shop`. There, only named endpoints have the form
+//! `web.shop`, which may be a public domain that other services rely on.
+
+mod cname;
+mod named;
 
 use std::{
     collections::HashMap,
@@ -18,6 +23,7 @@ use hickory_proto::{
     },
 };
 
+pub use self::cname::CnameChain;
 use crate::table::{Network, NetworkId, Table};
 
 /// How long a response may be cached, in seconds: short enough that clients follow a rollout.
@@ -46,6 +52,8 @@ pub enum Resolution {
     Reply(Vec<u8>),
     /// The name is not in the overlay: forward the query to the host's DNS servers.
     Forward,
+    /// The name is a CNAME for a name outside of the overlay.
+    FollowCname(CnameChain),
     /// The message is not a query.
     Ignore,
 }
@@ -67,6 +75,14 @@ struct NameEntry {
     owner: Owner,
     is_task_name: bool,
     addresses: Vec<Ipv4Addr>,
+    cname: Option<Name>,
+}
+
+/// What a name resolves to.
+#[derive(Debug, PartialEq)]
+enum Found {
+    Addresses(Vec<Ipv4Addr>),
+    Cname(Name),
 }
 
 /// The namespace and stack of a service.
@@ -102,6 +118,7 @@ impl NameTable {
             })
             .collect();
         let mut owners: HashMap<&str, Owner> = HashMap::new();
+        let served = named::served_names(table);
         for service in &table.services {
             let Some(net) = nets.get_mut(&service.network) else { continue };
             let stack = Some(&*service.stack).filter(|stack| !stack.is_empty()).map(Arc::from);
@@ -109,13 +126,16 @@ impl NameTable {
             let owner = Owner { namespace: namespace.into(), stack };
             let entry = service.vip.map_or_else(|| service.backends.clone(), |vip| vec![vip]);
             for name in std::iter::once(local).chain(service.aliases.iter().map(String::as_str)) {
-                net.add(name, &owner, false, &entry);
+                if !service.named.keys().any(|named| named.eq_ignore_ascii_case(name)) {
+                    net.add(name, &owner, false, &entry);
+                }
                 net.add(&format!("tasks.{name}"), &owner, false, &service.backends);
             }
             if let Some(vip) = service.vip {
                 net.names.insert(vip, local.to_owned());
                 net.namespaces.insert(vip, owner.namespace.clone());
             }
+            net.add_named_endpoints(service, &owner, &served);
             owners.insert(&service.name, owner);
         }
         for endpoint in &table.endpoints {
@@ -181,9 +201,20 @@ impl NameTable {
                 None => Resolution::Forward,
             };
         }
-        let name = key(&query.name().to_utf8());
-        let Some(addresses) = self.find(networks, &name) else {
-            return Resolution::Forward;
+        let mut chain = CnameChain::default();
+        let addresses = loop {
+            match self.find(networks, &key(&chain.last_name(query).to_utf8())) {
+                Some(Found::Addresses(addresses)) => break addresses,
+                Some(Found::Cname(_)) if chain.is_full() => {
+                    return finish(&request, ResponseCode::ServFail, vec![], transport);
+                }
+                Some(Found::Cname(target)) => chain.targets.push(target),
+                None if chain.targets.is_empty() => return Resolution::Forward,
+                None => return Resolution::FollowCname(chain),
+            }
+            if query.query_type() == RecordType::CNAME {
+                break Vec::new();
+            }
         };
         let mut addresses = match query.query_type() {
             RecordType::A | RecordType::ANY => addresses,
@@ -196,9 +227,8 @@ impl NameTable {
         }
         let records = addresses
             .into_iter()
-            .map(|address| Record::from_rdata(query.name().clone(), TTL, RData::A(A(address))))
-            .collect();
-        finish(&request, ResponseCode::NoError, records, transport)
+            .map(|address| Record::from_rdata(chain.last_name(query).clone(), TTL, RData::A(A(address))));
+        finish(&request, ResponseCode::NoError, chain.records(query).chain(records).collect(), transport)
     }
 
     /// The namespace of a container with these addresses. If its service is gone, only an unshared network shows it.
@@ -211,47 +241,49 @@ impl NameTable {
         })
     }
 
-    /// The addresses of a name, for a container with these addresses.
-    fn find(&self, networks: &[(NetworkId, Ipv4Addr)], name: &str) -> Option<Vec<Ipv4Addr>> {
-        self.namespace_of(networks).and_then(|own| self.find_in(networks, own, name)).or_else(|| {
+    /// Looks up a name for a container with these addresses.
+    fn find(&self, networks: &[(NetworkId, Ipv4Addr)], name: &str) -> Option<Found> {
+        let own = self.namespace_of(networks);
+        let in_own = |name: &str| self.find_in(networks, own?, name);
+        let on_shared = |name: &str| {
             let (name, namespace) = name.rsplit_once('.')?;
             let shared =
                 networks.iter().filter(|(id, _)| self.nets.get(id).is_some_and(|net| net.network.shared));
             // The container's own names and stack have no precedence here.
             self.find_in(&Vec::from_iter(shared.map(|(id, _)| (*id, Ipv4Addr::UNSPECIFIED))), namespace, name)
+        };
+        in_own(name).or_else(|| on_shared(name)).or_else(|| {
+            let qualified = name.strip_suffix(".cluster.local").unwrap_or(name).strip_suffix(".svc")?;
+            let (short, namespace) = qualified.rsplit_once('.')?;
+            match own == Some(namespace) {
+                true => in_own(qualified).or_else(|| in_own(short)),
+                false => on_shared(qualified),
+            }
         })
     }
 
-    fn find_in(
-        &self,
-        networks: &[(NetworkId, Ipv4Addr)],
-        namespace: &str,
-        name: &str,
-    ) -> Option<Vec<Ipv4Addr>> {
+    fn find_in(&self, networks: &[(NetworkId, Ipv4Addr)], namespace: &str, name: &str) -> Option<Found> {
         let nets = || networks.iter().filter_map(|(id, address)| Some((self.nets.get(id)?, address)));
         let is_self = |(net, address): &(&NetworkNames, &Ipv4Addr)| {
             net.entries(namespace, name).any(|it| it.is_task_name && it.addresses.contains(address))
         };
         if let Some((_, address)) = nets().find(is_self) {
-            return Some(vec![*address]);
+            return Some(Found::Addresses(vec![*address]));
         }
         let own = nets().find_map(|(net, address)| net.stacks.get(address));
         let ranked = nets().enumerate().flat_map(|(position, (net, _))| {
             let rank = move |it: &NameEntry| {
                 (own.is_none() || it.owner.stack.as_ref() != own, it.is_task_name, position)
             };
-            net.entries(namespace, name).map(move |entry| (rank(entry), &entry.addresses))
+            net.entries(namespace, name).map(move |entry| (rank(entry), entry))
         });
         let ranked: Vec<_> = ranked.collect();
         let best = ranked.iter().map(|(rank, _)| rank).min()?;
-        Some(
-            ranked
-                .iter()
-                .filter(|(rank, _)| rank == best)
-                .flat_map(|(_, addresses)| *addresses)
-                .copied()
-                .collect(),
-        )
+        let entries = || ranked.iter().filter(|(rank, _)| rank == best).map(|(_, entry)| *entry);
+        Some(match entries().find_map(|entry| entry.cname.clone()) {
+            Some(target) => Found::Cname(target),
+            None => Found::Addresses(entries().flat_map(|entry| &entry.addresses).copied().collect()),
+        })
     }
 }
 
@@ -264,9 +296,12 @@ impl NetworkNames {
                     addresses.iter().filter(|it| !existing.addresses.contains(it)).copied().collect();
                 existing.addresses.extend(new);
             }
-            None => {
-                entries.push(NameEntry { owner: owner.clone(), is_task_name, addresses: addresses.to_vec() })
-            }
+            None => entries.push(NameEntry {
+                owner: owner.clone(),
+                is_task_name,
+                addresses: addresses.to_vec(),
+                cname: None,
+            }),
         }
     }
 
@@ -293,7 +328,7 @@ pub fn servfail_response(query_bytes: &[u8]) -> Option<Vec<u8>> {
     let request = Message::from_vec(query_bytes).ok()?;
     match finish(&request, ResponseCode::ServFail, vec![], Transport::Udp) {
         Resolution::Reply(bytes) => Some(bytes),
-        Resolution::Forward | Resolution::Ignore => None,
+        Resolution::Forward | Resolution::FollowCname(_) | Resolution::Ignore => None,
     }
 }
 
@@ -396,6 +431,8 @@ mod tests {
             backends: backends.iter().map(|last| [10, 50, number as u8, *last].into()).collect(),
             draining: vec![],
             access: Access::Open,
+            split: None,
+            named: Default::default(),
         };
         NameTable::new(&Table {
             nodes: vec![Node { id: NodeId::new("a"), underlay: "10.0.0.1:1".parse().unwrap() }],
@@ -449,6 +486,8 @@ mod tests {
             backends: vec![at(last)],
             draining: vec![],
             access: Access::Open,
+            split: None,
+            named: Default::default(),
         });
         let networks = vec![Network { shared: true, ..Network::new(net(BLUE), [10, 50, 1, 0], 24) }];
         let table = NameTable::new(&Table {
@@ -463,6 +502,8 @@ mod tests {
             (2, "web.shop", Some(3)),
             (2, "tasks.api.shop", Some(3)),
             (2, "db", None),
+            (2, "web.shop.svc.cluster.local", Some(3)),
+            (4, "web.shop.svc", Some(3)),
             (3, "api", Some(3)),
             (3, "web.default", Some(2)),
             (4, "web", None),
@@ -471,7 +512,7 @@ mod tests {
         ] {
             assert_eq!(
                 table.find(&[(net(BLUE), at(client))], name),
-                expected.map(|last| vec![at(last)]),
+                expected.map(|last| Found::Addresses(vec![at(last)])),
                 "{name} from {client}"
             );
         }
@@ -542,7 +583,11 @@ mod tests {
             (5, "api.proxy", &[100]),
         ] {
             let found = found.iter().copied().map(at).collect();
-            assert_eq!(names.find(&[(net(BLUE), at(from))], name), Some(found), "{name} from {from}");
+            assert_eq!(
+                names.find(&[(net(BLUE), at(from))], name),
+                Some(Found::Addresses(found)),
+                "{name} from {from}"
+            );
         }
     }
 

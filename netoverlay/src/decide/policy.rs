@@ -10,7 +10,9 @@ use std::{
     sync::Arc,
 };
 
-use crate::table::{Access, AllowRule, Endpoint, GATEWAY_SERVICE, Network, NetworkId, Protocol, Table};
+use crate::table::{
+    Access, AllowRule, Endpoint, GATEWAY_SERVICE, Network, NetworkId, PortMap, Protocol, Table,
+};
 
 /// The rules of one network. Without rules, every task may connect to every other.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -67,6 +69,12 @@ impl Policy {
             if is_closed {
                 let name: Arc<str> = service.name.as_str().into();
                 policy.protected_addresses.extend(service.vip.map(|vip| (vip, name.clone())));
+                for (vip, ports) in service.vips().filter_map(|(vip, ports)| Some((vip, ports?))) {
+                    // The address cannot collide with a service name, which has no dots.
+                    let key: Arc<str> = vip.to_string().into();
+                    policy.protected_addresses.insert(vip, key.clone());
+                    policy.rules.insert(key, rules_before_mapping(allowed, ports));
+                }
                 policy.rules.insert(name, allowed.iter().cloned().collect());
             }
         }
@@ -123,6 +131,16 @@ impl Policy {
             && !leaves(&connection.source)
             && !self.allows(connection)
     }
+}
+
+/// Allow lists name container ports, but connections are checked before their port is mapped.
+fn rules_before_mapping(allowed: &[AllowRule], ports: &PortMap) -> BTreeSet<AllowRule> {
+    let mut rules: BTreeSet<_> = allowed.iter().filter(|rule| rule.port.is_none()).cloned().collect();
+    for (&(protocol, port), &target) in ports {
+        let matching = allowed.iter().filter(|rule| rule.port == Some((protocol, target)));
+        rules.extend(matching.map(|rule| AllowRule { port: Some((protocol, port)), ..rule.clone() }));
+    }
+    rules
 }
 
 #[cfg(test)]

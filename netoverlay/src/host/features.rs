@@ -72,7 +72,7 @@ fn try_devices_and_rules(scratch: &Netns) -> Vec<FeatureProbe> {
         }
     };
     let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    let balance = |pick| Statement::Dnat(Target::Of(pick, vec![address]));
+    let balance = |pick| Statement::Dnat(Target::Of(pick, vec![address], None));
     let (filter, nat) = ((ChainKind::Filter, Hook::Prerouting), (ChainKind::Nat, Hook::Prerouting));
     let rules = [
         ("nft_ct", "connection tracking", true, filter, Statement::AnyOf(Field::CtState, ct::NEW)),

@@ -185,7 +185,7 @@ impl Ingress {
     /// Whether any task other than `backend` is not excluded. If there is none, the client stays with `backend`.
     fn has_other(&self, port: Binding, backend: &Backend, excluded: &Excluded) -> bool {
         let view = self.view.borrow();
-        let mut others = view.port(Protocol::Tcp, port).into_iter().flat_map(|port| &port.backends);
+        let mut others = view.port(Protocol::Tcp, port).into_iter().flat_map(balance::candidates);
         excluded.nodes.len() + excluded.tasks.len() < FAILOVERS_MAX
             && others.any(|other| other != backend && !excluded.contains(other))
     }

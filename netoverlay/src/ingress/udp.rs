@@ -287,9 +287,8 @@ struct PortBackends {
 impl PortBackends {
     fn for_port(view: &View, port: Binding) -> Self {
         let Some(published) = view.port(Protocol::Udp, port) else { return Self::default() };
-        let node_of = |backend: &Backend| Some(backend.node.clone());
-        let usable = balance::usable_backends(&published.backends, &view.suspects, node_of);
-        Self { listed: published.backends.clone(), usable }
+        let usable = balance::first_choices(published, &view.suspects);
+        Self { listed: balance::candidates(published).cloned().collect(), usable }
     }
 }
 

@@ -5,22 +5,20 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use super::{Backends, Spec, TRANSPARENT_MARK, gateway_rules, policy_rules};
+use super::{Backends, Spec, TRANSPARENT_MARK, gateway_rules, policy_rules, vip_rules};
 use crate::{
-    decide::{
-        balance,
-        policy::{NewConnection, Policy},
-    },
+    decide::policy::{NewConnection, Policy, protocol_number},
     device::{
         conntrack::{Connection, TCP, UDP},
         nft::{
             Base, Chain, ChainKind, Elements, Family, Field, Hook, RejectWith, Rule, Set, Statement, Table,
-            Target, TargetSelection, Value, Verdict, ct, priority,
+            Value, Verdict, ct, priority,
         },
     },
+    table::{PortMap, Split},
 };
 
-/// A virtual IP and its backend tasks, on every port and protocol.
+/// A virtual IP and its backend tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Vip {
     /// The address clients use.
@@ -33,6 +31,22 @@ pub struct Vip {
     pub closed: BTreeSet<Ipv4Addr>,
     /// Whether a client's connections go to the same task as long as that task accepts any.
     pub affinity: bool,
+    /// The weight of a canary.
+    pub split: Option<Split>,
+    /// The only ports that are accepted. `None` accepts every port and protocol unchanged.
+    pub ports: Option<PortMap>,
+}
+
+impl Vip {
+    /// Whether a new connection to the same port would reach the same container port.
+    fn maps_port_of(&self, Connection { original, reply, .. }: &Connection) -> bool {
+        let mapping = (original.protocol, original.destination_port, reply.source_port);
+        self.ports.as_ref().is_none_or(|ports| {
+            ports
+                .iter()
+                .any(|(&(protocol, port), &target)| (protocol_number(protocol), port, target) == mapping)
+        })
+    }
 }
 
 /// The table of network `spec` with these services.
@@ -69,12 +83,7 @@ pub(super) fn build_table(spec: &Spec, backends: &Backends) -> Table {
     });
 
     for vip in served {
-        let (pick, tasks) = match vip.affinity {
-            true => (TargetSelection::BySource, balance::assign_buckets(&vip.backends)),
-            false => (TargetSelection::RoundRobin, vip.backends.iter().copied().collect()),
-        };
-        let tasks = tasks.into_iter().map(IpAddr::V4).collect();
-        let rules = vec![Rule(vec![Statement::Dnat(Target::Of(pick, tasks))])];
+        let rules = vip_rules::add(&mut table, vip);
         table.chains.push(Chain::regular(chain_of(vip), rules));
     }
     table.chains.push(reject_chain("refuse", RejectWith::PortUnreachable));
@@ -145,7 +154,9 @@ pub(super) fn revokes_connections(before: &Backends, now: &Backends) -> bool {
     let ends = |old: &Vip| {
         vips.get(&old.address).is_none_or(|new| {
             let keeps = |task| new.backends.contains(task) || new.draining.contains(task);
-            !old.backends.iter().chain(&old.draining).all(keeps) || !new.closed.is_subset(&old.closed)
+            !old.backends.iter().chain(&old.draining).all(keeps)
+                || !new.closed.is_subset(&old.closed)
+                || old.ports != new.ports
         })
     };
     before.policy != now.policy || before.outdated && !now.outdated || before.vips.iter().any(ends)
@@ -176,12 +187,13 @@ impl<'a> ConntrackRules<'a> {
         if self.outdated && connection.has_reply {
             return false;
         }
-        let is_retained = self.vips.get(&destination).is_some_and(|vip| {
-            vip.backends.contains(&task)
-                || (vip.draining.contains(&task)
-                    && (!vip.closed.contains(&task)
-                        || (connection.has_reply && connection.original.protocol != UDP)))
-        });
+        let is_retained =
+            self.vips.get(&destination).filter(|vip| vip.maps_port_of(connection)).is_some_and(|vip| {
+                vip.backends.contains(&task)
+                    || (vip.draining.contains(&task)
+                        && (!vip.closed.contains(&task)
+                            || (connection.has_reply && connection.original.protocol != UDP)))
+            });
         (connection.dnat && !is_retained)
             || (self.is_between_tasks(source, destination) && {
                 let (protocol, port) = (connection.original.protocol, connection.original.destination_port);
@@ -229,6 +241,8 @@ mod tests {
             draining: BTreeSet::new(),
             closed: BTreeSet::new(),
             affinity,
+            split: None,
+            ports: None,
         };
         let vips = vec![vip(100, &[3, 4], false), vip(101, &[3, 4], true), vip(102, &[], false)];
         let backends = Backends { vips, ..Backends::default() };
@@ -296,6 +310,8 @@ mod tests {
                 draining: set(draining),
                 closed: set(closed),
                 affinity: false,
+                split: None,
+                ports: None,
             }],
             ..Backends::default()
         };

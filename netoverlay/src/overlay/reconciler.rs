@@ -530,20 +530,23 @@ impl Reconciler {
 /// The virtual IPs of `network` with the backends to use, its policy, and the ports for the gateway of `node`.
 fn backends(view: &View, address_nodes: &AddressNodes<'_>, node: &NodeId, network: NetworkId) -> Backends {
     let services = view.table.services.iter().filter(|service| service.network == network);
-    let vips = services.filter_map(|service| {
+    let vips = services.flat_map(|service| service.vips().map(move |vip| (service, vip)));
+    let vips = vips.map(|(service, (address, ports))| {
         let node_of = |address: &Ipv4Addr| address_nodes.get(&(network, *address)).copied().cloned();
         let set = |tasks: Vec<Ipv4Addr>| tasks.into_iter().collect::<BTreeSet<_>>();
         let backends = set(balance::usable_backends(&service.backends, &view.suspects, node_of));
         let draining = set(balance::responsive_backends(&service.draining, &view.suspects, node_of));
         let all = set([&service.backends[..], &service.draining].concat());
-        Some(Vip {
-            address: service.vip?,
+        Vip {
+            address,
             // An unresponsive node may only be stalled: established connections wait for it, as they do elsewhere.
             closed: &(&all - &backends) - &draining,
             backends,
             draining,
             affinity: service.client_affinity,
-        })
+            split: service.split.clone(),
+            ports: ports.cloned(),
+        }
     });
     let local = local::network(network);
     let policy =

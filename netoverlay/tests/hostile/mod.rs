@@ -46,6 +46,8 @@ fn table() -> Table {
             aliases: vec!["www".into()],
             vip: None,
             client_affinity: false,
+            split: None,
+            named: Default::default(),
             backends: vec![[10, 50, 0, 10].into(), [10, 50, 0, 11].into()],
             draining: vec![],
             access: Access::Open,

@@ -217,6 +217,8 @@ fn vip(last: u8, backends: &[u8]) -> Vip {
         draining: BTreeSet::new(),
         closed: BTreeSet::new(),
         affinity: false,
+        split: None,
+        ports: None,
     }
 }
 
@@ -1039,9 +1041,9 @@ fn every_statement_is_understood_by_the_kernel() {
                 nat(Hook::Prerouting),
                 vec![
                     rule(&[tcp.clone(), S::Dnat(Target::One(address, Some(53)))]),
-                    rule(&[S::Dnat(Target::Of(TargetSelection::RoundRobin, many.clone()))]),
-                    rule(&[S::Dnat(Target::Of(TargetSelection::Random, vec![address]))]),
-                    rule(&[S::Dnat(Target::Of(TargetSelection::BySource, many))]),
+                    rule(&[S::Dnat(Target::Of(TargetSelection::RoundRobin, many.clone(), None))]),
+                    rule(&[S::Dnat(Target::Of(TargetSelection::Random, vec![address], None))]),
+                    rule(&[S::Dnat(Target::Of(TargetSelection::BySource, many, None))]),
                     rule(&[tcp.clone(), S::Redirect(80)]),
                 ],
             ));

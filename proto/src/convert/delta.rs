@@ -23,9 +23,9 @@ messages! {
     }
     ServiceAccess = pb::TableService {
         name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow_list [allow], legacy_http_routes [http], http_labels,
-        http_source
+        http_source, split, is_autoscaled, wake_timeout [wake_timeout_ns], named
     }
-    DiscoverySettings = pb::table_service::Discovery [unless default] { stack, hostname, domainname }
+    DiscoverySettings = pb::table_service::Discovery [unless default] { stack, hostname, domainname, is_ordered }
 }
 
 pair!((u64, NodeEntry) = pb::TableNode { number, .. });

@@ -5,12 +5,14 @@ use crate::v1 as pb;
 use rswarm_control::convergence::TaskCounts;
 use rswarm_control::model::{Condition, Protocol};
 use rswarm_control::{NetworkId, TaskId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 pair!((String, Condition) = pb::Dependency { service, condition });
 
 pair!((TaskId, String) = pb::rebalance::Moving { task, why });
 pair!((NetworkId, BTreeSet<String>) = pb::Aliases { network, names });
+pair!((String, BTreeMap<NetworkId, Ipv4Addr>) = pb::NamedVips { name, vips });
 
 impl From<TaskCounts> for pb::ServiceStatus {
     fn from(counts: TaskCounts) -> Self {

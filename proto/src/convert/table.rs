@@ -4,10 +4,10 @@
 use super::{Invalid, OnWire, decode_map, field, messages, nested, pair};
 use crate::v1 as pb;
 use rswarm_control::endpoints::{
-    Backend, EndpointTable, NetworkTable, PublishedPort, Route, RoutedService, ServiceEntry,
+    Backend, EndpointTable, NamedEntry, NetworkTable, PublishedPort, Route, RoutedService, ServiceEntry,
 };
 use rswarm_control::http::HttpSource;
-use rswarm_control::model::LabelSettings;
+use rswarm_control::model::{LabelSettings, TrafficSplit};
 use rswarm_control::{NetworkId, TaskId};
 use std::net::Ipv4Addr;
 
@@ -15,13 +15,19 @@ messages! {
     Route = pb::Route { node, service, dns_names [names] }
     // Services without a virtual IP are listed separately, and their zero address is ignored.
     ServiceEntry = pb::ServiceEntry {
-        service, name, aliases, vip, client_affinity, backends, draining, allow_list [allow], stack
+        service, name, aliases, vip, client_affinity, backends, draining, allow_list [allow], stack, split, named,
+        unready
     }
+    NamedEntry = pb::NamedEntry { endpoint, vip }
+    TrafficSplit = pb::TrafficSplit { spec_version, percent }
     PublishedPort = pb::TablePort {
         published_port [published], protocol, target, mode, service, service_name, proxy_protocol, client_affinity, vni,
-        backends, host_ip
+        backends, host_ip, split
     }
-    RoutedService = pb::RoutedService { service, name, legacy_http_routes [http], labels, source, exposed_port, vni, backends }
+    RoutedService = pb::RoutedService {
+        service, name, legacy_http_routes [http], labels, source, exposed_port, vni, backends, split, is_autoscaled,
+        wake_timeout [wake_timeout_ns]
+    }
     HttpSource = pb::HttpSource { routes, labels, settings, port, names_by_network [names] }
     LabelSettings = pb::LabelSettings {
         requires_enable, constraints, http_entry_points, https_entry_points, unserved_entry_points,

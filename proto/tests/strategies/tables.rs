@@ -1,14 +1,15 @@
 //! The overlay's tables, and their deltas in the order in which they are sent.
 
-use super::sample::{Sample, keyed, wrapped};
+use super::sample::{Sample, keyed, wrapped, written};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use rswarm_control::endpoints::{
-    Backend, DirectoryPart, DiscoverySettings, EndpointTable, NetworkTable, NodeEntry, NodesDelta, PartDelta,
-    PublishedPort, Route, RoutedService, SectionDelta, ServiceAccess, ServiceEntry, TaskEntry, TrafficState,
+    Backend, DirectoryPart, DiscoverySettings, EndpointTable, NamedEntry, NetworkTable, NodeEntry,
+    NodesDelta, PartDelta, PublishedPort, Route, RoutedService, SectionDelta, ServiceAccess, ServiceEntry,
+    TaskEntry, TrafficState,
 };
 use rswarm_control::http::HttpSource;
-use rswarm_control::model::Slot;
+use rswarm_control::model::{NamedEndpoint, Slot, TrafficSplit};
 
 choices! { TrafficState { Routed, Serving, Draining } }
 
@@ -28,22 +29,25 @@ structs! {
         })
     }
     Route { node, service, dns_names }
-    ServiceEntry { service, name, aliases, vip, client_affinity, backends, draining, allow_list, stack }
+    ServiceEntry { service, name, aliases, vip, client_affinity, backends, draining, allow_list, stack, split, named, unready }
+    NamedEntry { endpoint, vip }
+    TrafficSplit { spec_version, percent }
     Backend { slot, node, address, spec_version }
     PublishedPort {
         published_port, protocol, target, mode, service, service_name, proxy_protocol, client_affinity, vni,
-        backends, host_ip
+        backends, host_ip, split
     }
-    RoutedService { service, name, legacy_http_routes, labels, source, exposed_port, vni, backends }
+    RoutedService { service, name, legacy_http_routes, labels, source, exposed_port, vni, backends, split, is_autoscaled, wake_timeout }
     HttpSource { routes, labels, settings, port, names_by_network }
     NodesDelta { is_snapshot, upserted: pairs(4), removed }
     NodeEntry { id, addr, status, without_http, hostname }
-    ServiceAccess { name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow_list, legacy_http_routes, http_labels, http_source }
-    DiscoverySettings { stack, hostname, domainname }
+    ServiceAccess { name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow_list, legacy_http_routes, http_labels, http_source, split, is_autoscaled, wake_timeout, named }
+    DiscoverySettings { stack, hostname, domainname, is_ordered }
     TaskEntry { service, slot, node, traffic_state, spec_version, fails_startup_probe, task, exposed_port }
 }
 
 samples! {
+    NamedEndpoint = written(&["web=80:8080,53/udp", "db=headless,unready", "a=none", "b=cname:b.test"]);
     DirectoryPart = prop_oneof![Just(DirectoryPart::Published), wrapped(DirectoryPart::Network)];
     SectionDelta = fields!(SectionDelta {
         is_snapshot,

@@ -18,6 +18,13 @@ macro_rules! take {
             }
         }
     };
+    (strategy $field:ident) => {
+        |from, into| {
+            if let Some(from) = from.strategy {
+                into.strategy.get_or_insert_default().$field = from.$field;
+            }
+        }
+    };
     (task $($path:ident).+) => {
         |from, into| Arc::make_mut(&mut into.task).$($path).+.clone_from(&from.task.$($path).+)
     };
@@ -48,10 +55,13 @@ const FIELDS: &[(&str, CopyFieldFn)] = &[
     ("priority", take!(scheduling priority)),
     ("preempt", take!(scheduling preempts)),
     ("max-disrupted", take!(scheduling max_disrupted)),
+    ("canary", take!(strategy canary)),
+    ("order", take!(strategy ordering)),
     ("endpoint-mode", take!(spec endpoint.mode)),
     ("ports", take!(spec endpoint.ports)),
     ("allow", take!(spec endpoint.allow)),
     ("client-affinity", take!(spec endpoint.client_affinity)),
+    ("endpoints", take!(spec endpoint.named)),
     ("http", take!(spec endpoint.http)),
     ("networks", |from, into| {
         let task = Arc::make_mut(&mut into.task);
@@ -64,7 +74,11 @@ const FIELDS: &[(&str, CopyFieldFn)] = &[
     ("reservations", take!(task resources.reservations)),
     ("generic-resources", take!(task resources.generic)),
     ("bounds", take!(task resources.bounds)),
-    ("restart", take!(task restart)),
+    ("restart", |from, into| {
+        let restart = &mut Arc::make_mut(&mut into.task).restart;
+        *restart = crate::model::RestartPolicy { in_place: restart.in_place, ..from.task.restart.clone() };
+    }),
+    ("restart-in-place", take!(task restart.in_place)),
     ("on-node-loss", take!(task on_node_loss)),
     ("constraints", take!(task placement.constraints)),
     ("max-per-node", take!(task placement.max_per_node)),

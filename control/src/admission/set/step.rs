@@ -276,6 +276,7 @@ fn declare_service(
     check_ownership(resolve_owner(&spec.name, service.declaration.as_ref(), &service.spec.labels), set)?;
     attachment::attach_declared(state, networks, &mut spec)?;
     let mut spec = three_way_merge(&spec, fields, service, &set.owner);
+    super::super::autoscale::keep_count(set, fields, service, &mut spec);
     let update = |spec: &ServiceSpec| service::update(state, &service.id.to_string(), None, spec, &[]);
     let (mut changes, _) = update(&spec)?;
     let is_replaced =
@@ -292,7 +293,8 @@ fn declare_service(
         Arc::make_mut(&mut spec.task).force += 1;
         (changes, _) = update(&spec)?;
     }
-    if changes.is_empty() && service.endpoint.vips.values().any(|vip| context.static_addresses.contains(vip))
+    if changes.is_empty()
+        && service.endpoint.all_vips().any(|(_, vip)| context.static_addresses.contains(vip))
     {
         let (spec, endpoint) = (Box::new(service.spec.clone()), service.endpoint.clone());
         let (version, author) = (service.meta.version, String::new());
@@ -319,13 +321,16 @@ fn avoid_static_addresses(
     number: u64,
     endpoint: &mut Endpoint,
 ) -> Result<(), Rejection> {
-    for (id, vip) in endpoint.vips.iter_mut().filter(|(_, vip)| context.static_addresses.contains(vip)) {
+    let mut own: Vec<_> = endpoint.all_vips().map(|(_, vip)| *vip).collect();
+    let vips = endpoint.vips.iter_mut().chain(endpoint.named_vips.values_mut().flatten());
+    for (id, vip) in vips.filter(|(_, vip)| context.static_addresses.contains(vip)) {
         let Some(network) = state.network(*id) else { continue };
-        let mut reserved = allocator::static_addresses(state);
-        reserved.extend(&context.static_addresses);
+        let mut reserved = allocator::reserved_addresses(state);
+        reserved.extend(context.static_addresses.iter().chain(&own));
         let free = allocator::free_address(state, network, number, &reserved);
         *vip =
             free.ok_or_else(|| Rejection::FailedPrecondition(allocator::network_exhausted_error(network)))?;
+        own.push(*vip);
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 mod accounts;
 mod autolock;
+mod autoscale;
 mod backups;
 mod certificates;
 mod clock;
@@ -14,6 +15,8 @@ mod reason;
 mod releases;
 mod root_ca;
 mod services;
+mod strategy;
+mod syncs;
 mod tasks;
 mod volumes;
 
@@ -115,6 +118,7 @@ impl Transaction {
                 self.set_backup_policy(volume, *version, policy.as_deref())
             }
             Change::TouchNamespace { name, sequence } => self.touch_namespace(name, *sequence),
+            Change::SetSync { name, version, sync } => self.set_sync(name, *version, sync.as_deref()),
             Change::SetNamespace { name, version, namespace } => {
                 self.set_namespace(name, *version, namespace.as_deref())
             }
@@ -170,6 +174,12 @@ impl Transaction {
             }
             Change::SetUpdateStatus { service, spec_version, was, status } => {
                 self.set_update_status(*service, *spec_version, *was, status)
+            }
+            Change::SetAutoscale { service, version, policy, is_declared } => {
+                self.set_autoscale(*service, *version, policy.as_deref(), *is_declared)
+            }
+            Change::SetReplicas { service, version, replicas, reason, author } => {
+                self.set_replicas(*service, *version, *replicas, reason, author.as_deref())
             }
             Change::SetRebalance { service, since, rebalance } => {
                 self.set_rebalance(*service, *since, rebalance.as_ref())

@@ -12,7 +12,11 @@ use std::rc::Rc;
 pub(super) const KEYS: &[Key<Draft>] = &[
     ("container_name", Applied(parse_container_name), "an alias of the service on its networks"),
     ("mac_address", Rejected, "the cluster assigns addresses; remove this key"),
-    ("network_mode", Applied(parse_network_mode), "`host` or `bridge`"),
+    (
+        "network_mode",
+        Applied(parse_network_mode),
+        "`host`, `bridge`, or `service:NAME` to run in the tasks of that service",
+    ),
     ("networks", Applied(networks), "with `aliases` and `ipv4_address`"),
 ];
 
@@ -62,9 +66,12 @@ fn parse_network_mode(from: &Cursor<'_>, into: &mut Draft) {
     match from.text() {
         None | Some("" | "bridge" | "default") => {}
         Some(HOST_NETWORK) => into.is_on_host = true,
-        Some("none") => from.reject("every container must join a network; use one with `internal: true` to block outbound traffic"),
+        Some(mode) if mode.starts_with("service:") => {}
+        Some("none") => from.reject(
+            "every container must join a network; use one with `internal: true` to block outbound traffic",
+        ),
         Some(other) => from.reject(format!(
-            "`{}` is not supported: containers cannot share a network namespace; attach both to the same network",
+            "`{}` is not supported: use `service:NAME`, or attach both to the same network",
             sanitize_for_display(other)
         )),
     }
@@ -120,6 +127,15 @@ pub(super) fn finalize_networks(from: &Cursor<'_>, into: &mut Draft) {
             "`ports` has no effect on the host network, where the application binds its ports directly",
         );
         into.endpoint.ports.retain(|port| port.mode == PortMode::Host);
+    }
+}
+
+/// `x-endpoints: web=80:8080`, or a list of these.
+pub(super) fn parse_named_endpoints(from: &Cursor<'_>, into: &mut Draft) {
+    let items = from.get("x-endpoints").map(|given| given.one_or_many()).unwrap_or_default();
+    into.endpoint.named = items.iter().filter_map(|item| item.parse_with(str::parse)).collect();
+    if let Some(misplaced) = from.get("deploy").and_then(|deploy| deploy.get("x-endpoints")) {
+        misplaced.warn("it has no effect under `deploy`; move it up, beside `image`");
     }
 }
 

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 /// The tables of all keys of a service.
 pub(super) const SERVICE_KEYS: &[&[Key<Draft>]] = &[
+    super::autoscale::KEYS,
     container::KEYS,
     contents::KEYS,
     cron::KEYS,
@@ -28,6 +29,7 @@ pub(super) const SERVICE_KEYS: &[&[Key<Draft>]] = &[
     elsewhere::KEYS,
     env::KEYS,
     attachments::KEYS,
+    super::hooks::KEYS,
     limits::KEYS,
     mounts::KEYS,
     ports::KEYS,
@@ -94,6 +96,7 @@ const FIELDS: &[(&str, &str)] = &[
     ("constraints", "platform deploy.placement.constraints"),
     ("depends-on", "depends_on links"),
     ("endpoint-mode", "deploy.endpoint_mode"),
+    ("endpoints", "x-endpoints"),
     ("env", "environment env_file"),
     (
         "generic-resources",
@@ -105,6 +108,8 @@ const FIELDS: &[(&str, &str)] = &[
     ("init", "init"),
     ("limits", "cpus cpu_quota mem_limit deploy.resources.limits.cpus deploy.resources.limits.memory"),
     ("max-disrupted", "x-max-disrupted"),
+    ("canary", "x-canary"),
+    ("order", "x-order"),
     ("max-per-node", "deploy.placement.max_replicas_per_node"),
     ("mounts", "volumes tmpfs use_api_socket"),
     ("on-node-loss", "x-on-node-loss"),
@@ -117,7 +122,7 @@ const FIELDS: &[(&str, &str)] = &[
         "profile",
         "cap_add cap_drop devices dns dns_opt dns_search domainname extra_hosts gpus group_add ipc logging \
          oom_score_adj pid privileged security_opt shm_size stdin_open sysctls ulimits userns_mode \
-         deploy.resources.reservations.devices",
+         post_start pre_stop x-scratch deploy.resources.reservations.devices",
     ),
     ("read-only", "read_only"),
     ("replicas", "scale deploy.replicas"),
@@ -126,6 +131,7 @@ const FIELDS: &[(&str, &str)] = &[
         "mem_reservation deploy.resources.reservations.cpus deploy.resources.reservations.memory",
     ),
     ("restart", "restart deploy.restart_policy"),
+    ("restart-in-place", "x-restart-in-place"),
     ("rollback", "deploy.rollback_config"),
     ("secrets", "secrets"),
     ("stop-grace", "stop_grace_period"),
@@ -186,6 +192,7 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
         fields: given.map(|(field, _)| *field).chain(ALWAYS_DECLARED).collect(),
     };
     parse_object(from, SERVICE_KEYS, &mut draft);
+    mounts::parse_scratch(from, &mut draft);
     let on_unhealthy =
         from.get("x-on-unhealthy").and_then(|it| it.parse_one_of(&[("keep", true), ("replace", false)]));
     draft.container.keeps_unhealthy = on_unhealthy.unwrap_or_default();
@@ -196,6 +203,7 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
     attachments::finalize_networks(from, &mut draft);
     path_mounts::add_relative_mounts(from, &mut draft);
     http::parse_routes(from, &mut draft);
+    attachments::parse_named_endpoints(from, &mut draft);
     api_socket::parse_api_role(from, &mut draft);
     cron::parse_cron(from, &mut draft);
     draft
@@ -243,6 +251,7 @@ impl Draft {
             endpoint: self.endpoint,
             depends_on: waits.map(|(key, condition)| (from.scope.service_name(&key), condition)).collect(),
             scheduling: deploy::parse_scheduling(from),
+            strategy: super::strategy::parse_strategy(from),
             spelling: None,
             defaults: Default::default(),
             optional_dependencies: self
@@ -257,6 +266,7 @@ impl Draft {
     /// The restart policy. A task that must complete is not restarted after it succeeds.
     fn restart_policy(&mut self, from: &Cursor<'_>) -> RestartPolicy {
         let mut policy = self.restart.take().or(self.legacy_restart.take()).unwrap_or_default();
+        policy.in_place = from.get("x-restart-in-place").is_some_and(|it| it.boolean());
         let must_end = self.is_awaited || self.mode.is_job();
         if must_end && downgrade_to_on_failure(&mut policy) {
             if has_path(from, "restart") || has_path(from, "deploy.restart_policy.condition") {

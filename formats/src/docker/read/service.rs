@@ -38,6 +38,7 @@ pub(super) fn parse_spec(from: &mut Fields, before: &ServiceSpec) -> ServiceDraf
         spelling: before.spelling.clone(),
         defaults: Default::default(),
         scheduling: from.read_or_keep("Scheduling", &before.scheduling, parse_scheduling),
+        strategy: from.read_or_keep("RolloutStrategy", &before.strategy, super::strategy::parse_strategy),
         depends_on: from.read_or_keep("DependsOn", &before.depends_on, parse_dependencies),
         optional_dependencies: from.read_or_keep(
             "OptionalDependencies",
@@ -147,6 +148,8 @@ fn parse_endpoint(from: &mut Fields, before: &EndpointSpec) -> EndpointSpec {
         allow: from.read_or_keep("AllowFrom", &before.allow, |from, key| from.parse_each(key, str::parse)),
         client_affinity: from.read_or_keep("ClientAffinity", &before.client_affinity, Fields::boolean),
         aliases: BTreeMap::new(),
+        named: from
+            .read_or_keep("NamedEndpoints", &before.named, |from, key| from.parse_each(key, str::parse)),
         http: from.read_or_keep("Http", &before.http, |from, key| from.parse_each(key, str::parse)),
     }
 }

@@ -249,7 +249,7 @@ impl Transaction {
     fn anonymous_maps(&mut self, family: Family, table: &str, rule: &Rule) -> Vec<u32> {
         let mut ids = Vec::new();
         for statement in &rule.0 {
-            let Statement::Dnat(Target::Of(_, addresses)) = statement else { continue };
+            let Statement::Dnat(Target::Of(_, addresses, _)) = statement else { continue };
             self.anonymous_set_count += 1;
             let id = self.anonymous_set_count;
             ids.push(id);
@@ -481,6 +481,10 @@ fn write_statement(
         }
         Statement::In(fields, set) => lookup(w, family, fields, set, false, None),
         Statement::NotIn(fields, set) => lookup(w, family, fields, set, true, None),
+        Statement::PickIn(pick, modulus, set) => {
+            write_pick(w, family, *pick, *modulus);
+            lookup(w, family, &[], set, false, None);
+        }
         Statement::VerdictOf(fields, map) => lookup(w, family, fields, map, false, Some(VERDICT_REGISTER)),
         Statement::Verdict(verdict) => write_expression(w, "immediate", |w| {
             w.put_u32(1, VERDICT_REGISTER);
@@ -522,36 +526,11 @@ fn write_dnat(w: &mut Writer, family: Family, target: &Target, maps: &mut impl I
     match target {
         Target::One(address, port) => {
             write_immediate(w, REGISTER, &address_bytes(*address));
-            // IPv6 addresses take four registers.
-            let port_register = port.map(|port| {
-                write_immediate(w, REGISTER + 4, &port.to_be_bytes());
-                REGISTER + 4
-            });
+            let port_register = port.map(|port| write_nat_port(w, port));
             write_nat(w, true, address_family(*address), port_register);
         }
-        Target::Of(pick, addresses) => {
-            let modulus = addresses.len() as u32;
-            match pick {
-                TargetSelection::RoundRobin | TargetSelection::Random => write_expression(w, "numgen", |w| {
-                    w.put_u32(1, REGISTER);
-                    w.put_u32(2, modulus);
-                    w.put_u32(3, u32::from(*pick == TargetSelection::Random));
-                    w.put_u32(4, 0);
-                }),
-                TargetSelection::BySource => {
-                    let field = if family == Family::Ip6 { Field::Ip6Source } else { Field::IpSource };
-                    field.load(w, REGISTER);
-                    write_expression(w, "hash", |w| {
-                        w.put_u32(1, REGISTER);
-                        w.put_u32(2, REGISTER);
-                        w.put_u32(3, field.len() as u32);
-                        w.put_u32(4, modulus);
-                        // A fixed seed: every node picks the same task for the same client.
-                        w.put_u32(5, 0x7273_776d);
-                        w.put_u32(7, 0);
-                    });
-                }
-            }
+        Target::Of(pick, addresses, port) => {
+            write_pick(w, family, *pick, addresses.len() as u32);
             let id = maps.next().expect("each such target had its map made before the rule");
             write_expression(w, "lookup", |w| {
                 w.put_string(1, ANONYMOUS_MAP);
@@ -559,12 +538,45 @@ fn write_dnat(w: &mut Writer, family: Family, target: &Target, maps: &mut impl I
                 w.put_u32(3, REGISTER);
                 w.put_u32(4, id);
             });
+            let port_register = port.map(|port| write_nat_port(w, port));
             write_nat(
                 w,
                 true,
                 addresses.first().map_or(family.number(), |address| address_family(*address)),
-                None,
+                port_register,
             );
+        }
+    }
+}
+
+/// Loads the port for a NAT expression, and returns its register.
+fn write_nat_port(w: &mut Writer, port: u16) -> u32 {
+    // IPv6 addresses take four registers.
+    write_immediate(w, REGISTER + 4, &port.to_be_bytes());
+    REGISTER + 4
+}
+
+/// Loads a number below `modulus`.
+fn write_pick(w: &mut Writer, family: Family, pick: TargetSelection, modulus: u32) {
+    match pick {
+        TargetSelection::RoundRobin | TargetSelection::Random => write_expression(w, "numgen", |w| {
+            w.put_u32(1, REGISTER);
+            w.put_u32(2, modulus);
+            w.put_u32(3, u32::from(pick == TargetSelection::Random));
+            w.put_u32(4, 0);
+        }),
+        TargetSelection::BySource => {
+            let field = if family == Family::Ip6 { Field::Ip6Source } else { Field::IpSource };
+            field.load(w, REGISTER);
+            write_expression(w, "hash", |w| {
+                w.put_u32(1, REGISTER);
+                w.put_u32(2, REGISTER);
+                w.put_u32(3, field.len() as u32);
+                w.put_u32(4, modulus);
+                // A fixed seed: every node picks the same task for the same client.
+                w.put_u32(5, 0x7273_776d);
+                w.put_u32(7, 0);
+            });
         }
     }
 }

@@ -228,7 +228,8 @@ pub enum Target {
     /// This address, and this port if given.
     One(IpAddr, Option<u16>),
     /// One of these addresses; at least one, all of the table's family (which must not be `inet`).
-    Of(TargetSelection, Vec<IpAddr>),
+    /// The port changes too, if one is given.
+    Of(TargetSelection, Vec<IpAddr>, Option<u16>),
 }
 
 /// How a packet is rejected.
@@ -257,6 +258,8 @@ pub enum Statement {
     In(Vec<Field>, String),
     /// Matches if the concatenation of the fields is not an element of the set.
     NotIn(Vec<Field>, String),
+    /// Picks a number below the modulus, and matches if it is in the set, whose key is a [`Field::Mark`].
+    PickIn(TargetSelection, u32, String),
     /// Looks up the fields in a verdict map; continues if they are not found.
     VerdictOf(Vec<Field>, String),
     /// Ends with a verdict.
@@ -396,6 +399,7 @@ impl fmt::Display for Statement {
             Self::Within(field, address, prefix_len) => write!(f, "{field} {address}/{prefix_len}"),
             Self::In(fields, set) => write!(f, "{} @{set}", join_parts(fields)),
             Self::NotIn(fields, set) => write!(f, "{} != @{set}", join_parts(fields)),
+            Self::PickIn(pick, modulus, set) => write!(f, "{pick} mod {modulus} @{set}"),
             Self::VerdictOf(fields, map) => write!(f, "{} vmap @{map}", join_parts(fields)),
             Self::Verdict(verdict) => write!(f, "{verdict}"),
             Self::Dnat(target) => write!(f, "dnat to {target}"),
@@ -421,20 +425,26 @@ impl fmt::Display for Target {
             Self::One(address, None) => write!(f, "{address}"),
             Self::One(IpAddr::V4(address), Some(port)) => write!(f, "{address}:{port}"),
             Self::One(IpAddr::V6(address), Some(port)) => write!(f, "[{address}]:{port}"),
-            Self::Of(pick, addresses) => {
-                let number = match pick {
-                    TargetSelection::RoundRobin => "numgen inc",
-                    TargetSelection::Random => "numgen random",
-                    TargetSelection::BySource => "jhash saddr",
-                };
-                write!(f, "{number} mod {} map {{", addresses.len())?;
+            Self::Of(pick, addresses, port) => {
+                write!(f, "{pick} mod {} map {{", addresses.len())?;
                 for (index, address) in addresses.iter().enumerate() {
                     let comma = if index == 0 { "" } else { "," };
                     write!(f, "{comma} {index} : {address}")?;
                 }
-                f.write_str(" }")
+                f.write_str(" }")?;
+                port.map_or(Ok(()), |port| write!(f, ":{port}"))
             }
         }
+    }
+}
+
+impl fmt::Display for TargetSelection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::RoundRobin => "numgen inc",
+            Self::Random => "numgen random",
+            Self::BySource => "jhash saddr",
+        })
     }
 }
 

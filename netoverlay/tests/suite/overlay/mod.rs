@@ -1,6 +1,7 @@
 //! Complete overlays with containers in namespaces. All nodes share one test namespace that acts as their host.
 
 mod addresses;
+mod balancing;
 mod firewalls;
 mod gateways;
 mod local;
@@ -121,6 +122,7 @@ fn table(nodes: u8) -> Table {
             target_port: 80,
             proxy_protocol: false,
             client_affinity: false,
+            split: None,
             backends: (0..nodes).map(|n| Backend { node: id(n), address: task(n) }).collect(),
             host_ip: None,
         }],

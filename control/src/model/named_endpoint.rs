@@ -1,0 +1,160 @@
+//! Named endpoints: DNS names of a service that behave like Kubernetes Services.
+
+use super::Protocol;
+use super::access::parse_port;
+use crate::spelling::sanitize_for_display;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+/// A DNS name on all networks of a service, such as `web=80:8080`. It is stored in that text form, so build it with
+/// [`NamedEndpoint::new`] or by parsing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedEndpoint {
+    name: String,
+    kind: EndpointKind,
+}
+
+/// What a named endpoint resolves to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EndpointKind {
+    /// Its own virtual IP, which maps these ports to container ports and rejects all others: `80:8080,53/udp`. The
+    /// empty map, `none`, selects nothing.
+    Ports(BTreeMap<(u16, Protocol), u16>),
+    /// The addresses of the tasks: `headless`.
+    Headless {
+        /// Whether tasks that are not ready are included: `headless,unready`.
+        includes_unready: bool,
+    },
+    /// Another DNS name: `cname:db.example.com`.
+    Cname(String),
+}
+
+/// The error for an invalid named endpoint.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid endpoint `{}`: {why}", sanitize_for_display(.text))]
+pub struct InvalidEndpoint {
+    text: String,
+    why: &'static str,
+}
+
+impl NamedEndpoint {
+    /// Creates an endpoint.
+    ///
+    /// # Errors
+    /// If a name or a port is invalid.
+    pub fn new(name: &str, kind: EndpointKind) -> Result<Self, InvalidEndpoint> {
+        let endpoint = Self { name: name.to_ascii_lowercase(), kind };
+        let why = match &endpoint.kind {
+            _ if !is_label(name) => "the name must be a DNS label: 1 to 63 letters, digits, `-` and `_`",
+            EndpointKind::Cname(host) if host.len() > 253 || !host.split('.').all(is_label) => {
+                "`cname:` must be followed by a hostname"
+            }
+            EndpointKind::Ports(ports)
+                if ports.iter().any(|((port, _), target)| *port == 0 || *target == 0) =>
+            {
+                "ports must be between 1 and 65535"
+            }
+            _ => return Ok(endpoint),
+        };
+        Err(InvalidEndpoint { text: endpoint.to_string(), why })
+    }
+
+    /// The name: a DNS label in lowercase.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// What the name resolves to.
+    pub fn kind(&self) -> &EndpointKind {
+        &self.kind
+    }
+
+    /// The port map, if the endpoint has a virtual IP.
+    pub fn ports(&self) -> Option<&BTreeMap<(u16, Protocol), u16>> {
+        match &self.kind {
+            EndpointKind::Ports(ports) => Some(ports),
+            EndpointKind::Headless { .. } | EndpointKind::Cname(_) => None,
+        }
+    }
+}
+
+impl FromStr for NamedEndpoint {
+    type Err = InvalidEndpoint;
+
+    fn from_str(text: &str) -> Result<Self, InvalidEndpoint> {
+        let (name, kind) = text.split_once('=').unwrap_or((text, ""));
+        Self::new(name, parse_kind(kind).map_err(|why| InvalidEndpoint { text: text.to_owned(), why })?)
+    }
+}
+
+impl fmt::Display for NamedEndpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}=", self.name)?;
+        match &self.kind {
+            EndpointKind::Headless { includes_unready: false } => f.write_str("headless"),
+            EndpointKind::Headless { includes_unready: true } => f.write_str("headless,unready"),
+            EndpointKind::Cname(host) => write!(f, "cname:{host}"),
+            EndpointKind::Ports(ports) if ports.is_empty() => f.write_str("none"),
+            EndpointKind::Ports(ports) => {
+                let ports =
+                    ports.iter().map(|((port, protocol), target)| format!("{port}:{target}/{protocol}"));
+                f.write_str(&Vec::from_iter(ports).join(","))
+            }
+        }
+    }
+}
+
+fn parse_kind(text: &str) -> Result<EndpointKind, &'static str> {
+    const EXPECTED: &str =
+        "expected NAME=PORT[:TARGET][/udp][,...], NAME=headless[,unready], NAME=cname:HOST or NAME=none";
+    if let Some(host) = text.strip_prefix("cname:") {
+        return Ok(EndpointKind::Cname(host.strip_suffix('.').unwrap_or(host).to_owned()));
+    }
+    if let Some(option @ ("" | ",unready")) = text.strip_prefix("headless") {
+        return Ok(EndpointKind::Headless { includes_unready: !option.is_empty() });
+    }
+    let mut ports = BTreeMap::new();
+    for item in text.split(',').filter(|_| text != "none") {
+        let (port, target) = item.split_once(':').unzip();
+        let (target, protocol) = parse_port(target.unwrap_or(item)).ok_or(EXPECTED)?;
+        let port = port.map_or(Ok(target), str::parse).map_err(|_| EXPECTED)?;
+        if ports.insert((port, protocol), target).is_some() {
+            return Err("a port is mapped twice");
+        }
+    }
+    Ok(EndpointKind::Ports(ports))
+}
+
+fn is_label(text: &str) -> bool {
+    (1..=63).contains(&text.len())
+        && text.trim_matches('-') == text
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
+}
+
+values!(NamedEndpoint);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoints_are_parsed_and_rendered() {
+        for (text, rendered) in [
+            ("Web=80:8080,53/udp", "web=53:53/udp,80:8080/tcp"),
+            ("db=headless", "db=headless"),
+            ("db=headless,unready", "db=headless,unready"),
+            ("db=cname:db.example.com.", "db=cname:db.example.com"),
+            ("db=none", "db=none"),
+        ] {
+            let endpoint: NamedEndpoint = text.parse().expect(text);
+            assert_eq!(endpoint.to_string(), rendered);
+            assert_eq!(rendered.parse(), Ok(endpoint));
+        }
+        for text in
+            "web web= =80 a.b=80 a=0:80 a=80:0 a=80,80:81 a=80/sctp a=cname: a=headless,80 a=1:2:3".split(' ')
+        {
+            assert!(text.parse::<NamedEndpoint>().is_err(), "{text}");
+        }
+    }
+}
