@@ -126,14 +126,14 @@ impl PlanBuilder {
     /// Creates a task in a slot. It starts immediately if its start time has passed and the slot is not `occupied`.
     pub(crate) fn create_task(
         &mut self,
-        service: ServiceId,
+        service: &crate::model::Service,
         slot: Slot,
         start: StartSchedule,
         occupied: &OccupiedSlots,
     ) {
         let number = self.state().next_number();
         let id = TaskId::mint(self.state().id_seed(), number);
-        let spec_version = self.state().service(service).map_or(0, |service| service.spec_version);
+        let (service, spec_version) = (service.id, service.spec_version);
         let may_start = start.not_before <= self.now && !occupied.contains(&slot);
         let desired = if may_start { Desired::Running } else { Desired::Ready };
         let StartSchedule { not_before: start_at, restarts, failures } = start;
@@ -223,6 +223,8 @@ pub(crate) enum WaitReason {
     MonitorPeriod,
     /// The time that a new task must run before the old one stops.
     HealthyTime,
+    /// An ordered service continues once its slots are healthy.
+    SlotOrder,
     /// Other slots must be replaced first.
     Turn,
     /// Too many tasks of the service are unavailable.

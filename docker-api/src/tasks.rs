@@ -254,6 +254,7 @@ mod tests {
             declaration: None,
             held: false,
             run_of: None,
+            autoscale: None,
             pins_host_paths: false,
             pending: None,
             rollout: Default::default(),
@@ -310,6 +311,8 @@ mod tests {
                 timed_out: false,
                 failed_task: None,
                 automatic: false,
+                canary: None,
+                stable: None,
             });
             let listing = TaskListing {
                 tasks: vec![outdated.clone()],

@@ -73,6 +73,7 @@ fn containers() -> Containers {
         addresses: Vec::new(),
         resource_claims: Default::default(),
         registry_credential: None,
+        other_credentials: Default::default(),
         depends_on: Vec::new(),
         storage: Default::default(),
     };
@@ -167,6 +168,11 @@ fn cluster() -> Cluster {
         status,
         services,
         tasks,
+        syncs: vec![rswarm_control::model::GitSync {
+            name: "ops".into(),
+            stacks: [("shop".into(), Default::default())].into(),
+            ..Default::default()
+        }],
         cron_jobs: vec![cron_job()],
         backups: backups(),
         namespaces: vec![namespace()],
@@ -191,6 +197,7 @@ fn cron_job() -> CronJob {
         depends_on: Default::default(),
         optional_dependencies: Default::default(),
         scheduling: None,
+        strategy: None,
         defaults: Default::default(),
         spelling: None,
     };

@@ -38,6 +38,7 @@ const FIELDS: [(&str, &str); 3] = [
         Declaration owner
         DeclaredService.Joined network
         DeclaredSet owner keep recreates
+        DeclaredSet.AutoscaleEntry key
         DeclaredSet.BackupsEntry key
         DeclaredSet.CronJobsEntry key
         Dependency service
@@ -45,6 +46,7 @@ const FIELDS: [(&str, &str); 3] = [
         Event name
         Explanation name
         ExportVolumeRequest name
+        GitSync name
         HttpCount service
         ImportVolumeChunk name
         ListBackupPoliciesResponse unprotected_volumes
@@ -64,9 +66,13 @@ const FIELDS: [(&str, &str); 3] = [
         LogsRequest of
         MeasureVolumesResponse.Copy name
         Mount.Volume source
+        PauseSyncRequest name
         PauseUpdateRequest service
+        PromoteCanaryRequest service
+        PollSyncRequest name
         Problem name
         PutCronJobRequest networks
+        PutSyncRequest name
         RebalanceRequest services
         RebalanceResponse.Begun name
         Rehearsal.Difference of
@@ -84,11 +90,15 @@ const FIELDS: [(&str, &str); 3] = [
         RemoveSetRequest owner
         RemoveSetVolumesRequest owner names external
         RemoveSetVolumesResponse.Removed name
+        RemoveSyncRequest name
         RemoveVolumeRequest name
         RestoreVolumeBackupRequest volume target_volume
         RestoreVolumeEvent volume
         RollbackServiceRequest service
+        ScaleServiceRequest service
+        SetAutoscaleRequest service
         RollbackSetRequest owner
+        RollbackSyncRequest name
         RouteStatus service
         Service run_of
         ServiceProgress failing_task
@@ -99,6 +109,9 @@ const FIELDS: [(&str, &str); 3] = [
         SnapshotVolumeRequest name
         Spare.Shortfall service
         SuspendCronJobRequest name
+        SyncPlan.Stack name
+        SyncPoll name
+        SyncRequest name
         Task service_name
         TaskActionRequest task
         TaskActionResponse task_name

@@ -6,7 +6,7 @@ use clap::Command;
 pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ("Cluster", &["init", "join", "join-token", "leave", "rejoin", "update", "ca", "backup", "restore"]),
     ("Monitoring", &["status", "doctor", "why", "inspect", "events", "version", "ui", "dashboard"]),
-    ("Objects", &["service", "cron", "node", "network", "volume", "secret", "config", "http"]),
+    ("Objects", &["service", "cron", "sync", "node", "network", "volume", "secret", "config", "http"]),
     (
         "Containers",
         &[
@@ -75,6 +75,7 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
     ),
     ("cron logs", &["rswarm cron logs -f report", "rswarm cron logs report-20270327-0230"]),
     ("cron update", &["rswarm cron update --schedule @hourly --image reports:2 report"]),
+    ("sync add", &["rswarm sync add https://git.example.org/ops/stacks.git --token-file token"]),
     ("dashboard", &["rswarm dashboard"]),
     ("doctor", &["rswarm doctor", "rswarm doctor --bundle support.tar.gz"]),
     ("down", &["rswarm down", "rswarm down --volumes -p shop"]),
@@ -134,6 +135,7 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
     ("service inspect", &["rswarm service inspect --pretty web"]),
     ("service ls", &["rswarm service ls --format '{{.Name}} {{.Replicas}}'"]),
     ("service ps", &["rswarm service ps --no-trunc web"]),
+    ("service promote", &["rswarm service promote web"]),
     ("service rollback", &["rswarm service rollback web"]),
     ("service scale", &["rswarm service scale web=5 worker=2"]),
     (

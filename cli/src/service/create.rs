@@ -77,6 +77,9 @@ pub struct SpecOptions {
     /// Allow connections only from these services, to one port or to all
     #[arg(long, value_name = "SERVICE[:PORT[/PROTOCOL]]")]
     allow_from: Vec<Allow>,
+    /// Add a DNS name: web=80:8080 maps ports; also NAME=headless, NAME=cname:HOST and NAME=none
+    #[arg(long, value_name = "NAME=PORTS")]
+    endpoint: Vec<rswarm_control::model::NamedEndpoint>,
     #[command(flatten)]
     http: super::http_flags::HttpOptions,
     /// Attach a volume, bind or tmpfs mount
@@ -89,6 +92,8 @@ pub struct SpecOptions {
     common: CommonOptions,
     #[command(flatten)]
     health_options: HealthOptions,
+    #[command(flatten)]
+    pod_options: super::pod_flags::PodOptions,
 }
 
 impl Create {
@@ -172,6 +177,7 @@ impl SpecOptions {
         self.lists.apply(&mut container.options);
         self.contents.apply(&mut container.options);
         container.mounts = self.mounts;
+        self.pod_options.apply(container)?;
         task.placement.constraints = self.constraints;
         self.rules.apply(&mut task);
         let mut spec = ServiceSpec {
@@ -184,11 +190,13 @@ impl SpecOptions {
             endpoint: EndpointSpec {
                 ports: self.publish.into_iter().flat_map(|PublishedPorts(ports)| ports).collect(),
                 allow: self.allow_from,
+                named: self.endpoint,
                 ..EndpointSpec::default()
             },
             depends_on: Default::default(),
             optional_dependencies: Default::default(),
             scheduling: None,
+            strategy: None,
             defaults: Default::default(),
             spelling: None,
         };

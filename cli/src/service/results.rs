@@ -31,8 +31,8 @@ pub async fn finish(
     }
     cx.out.flush()?;
     let services = objects.iter().filter(|object| object.kind == "service").map(wait_target).collect();
-    wait::wait_for_all(cx, client, services, options).await?;
-    Ok(wait::release(client, (&owner, release), started, options).await?)
+    let canaries = wait::wait_for_services(cx, client, services, options).await?;
+    Ok(wait::release(client, (&owner, release), started, canaries, options).await?)
 }
 
 /// Prints the services that are updated because a secret or config changed, and waits for them.

@@ -4,7 +4,7 @@ mod many;
 mod release;
 mod stream;
 
-pub use many::{WaitTarget, wait_for_all};
+pub use many::{WaitTarget, wait_for_all, wait_for_services};
 pub use release::release;
 
 use crate::context::{Color, Context};
@@ -17,7 +17,7 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 /// The options for waiting.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub struct WaitOptions {
     /// Exit immediately instead of waiting
     #[arg(short, long)]
@@ -25,21 +25,30 @@ pub struct WaitOptions {
     /// Suppress progress output
     #[arg(short, long)]
     quiet: bool,
-    /// Maximum time to wait
-    #[arg(long = "timeout", value_name = "DURATION", value_parser = parse_duration, default_value = "10m")]
-    timeout: Duration,
+    /// Maximum time to wait [default: 10m, plus a canary's duration]
+    #[arg(long = "timeout", value_name = "DURATION", value_parser = parse_duration)]
+    timeout: Option<Duration>,
 }
 
-impl Default for WaitOptions {
-    fn default() -> Self {
-        Self { detach: false, quiet: false, timeout: Duration::from_secs(600) }
-    }
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The canaries that a wait has seen.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SeenCanaries {
+    /// The sum of their durations, since dependencies can make them run one after another.
+    duration: Duration,
+    /// Whether one still waits for manual promotion.
+    awaits_promotion: bool,
 }
 
 impl WaitOptions {
+    fn timeout(&self, canaries: SeenCanaries) -> Duration {
+        self.timeout.unwrap_or(DEFAULT_TIMEOUT.saturating_add(canaries.duration))
+    }
+
     /// Makes the command wait even with `--detach`, for at most `timeout`.
     pub fn force_wait(&mut self, timeout: Option<Duration>) {
-        (self.detach, self.timeout) = (false, timeout.unwrap_or(self.timeout));
+        (self.detach, self.timeout) = (false, timeout.or(self.timeout));
     }
 
     /// Prints informational notes, such as how image names were resolved, unless `--quiet` is given.
@@ -144,6 +153,10 @@ fn round_to_tenths(elapsed: Duration) -> Duration {
     Duration::from_millis(u64::try_from(elapsed.as_millis() / 100).unwrap_or(0) * 100)
 }
 
+fn canary_hint(name: &str) -> String {
+    format!("decide with `rswarm service promote {name}` or `rswarm service rollback {name}`")
+}
+
 fn follow_up_hint(name: &str, removal: bool) -> String {
     if removal {
         "`rswarm node ps` shows what is still running".into()
@@ -163,6 +176,7 @@ fn progress_lines(name: &str, progress: &pb::ServiceProgress, removal: bool, wan
                 format_task_count(progress.desired as usize)
             )
         }
+        false if progress.has_canary => format!("{name}: {}", progress.message),
         false if progress.superseded => format!("{name}: superseded"),
         false => format!(
             "{name}: {} of {} {wanted}",
@@ -235,6 +249,15 @@ fn final_outcome(
     };
     match progress.state() {
         State::Unspecified | State::Converging | State::Running => None,
+        State::Settled if progress.has_canary => {
+            Some(Ok(format!("{}; {}", progress.message, canary_hint(name))))
+        }
+        State::Failed if progress.inconclusive => {
+            let failure = Failure::new(ExitStatus::Inconclusive, format!("`{name}`: {}", progress.message));
+            Some(Err(
+                failure.with_help(format!("it keeps running until there is evidence; {}", canary_hint(name)))
+            ))
+        }
         State::Settled if progress.job => Some(Ok(match progress.desired {
             1 => "completed, 1 task finished".into(),
             desired => format!("completed, {desired} tasks finished"),
@@ -283,6 +306,7 @@ fn timeout_failure(name: &str, last: &pb::ServiceProgress, after: Duration, remo
     let why =
         why.or(failing).or(blocked().next().map(|task| format!("; task {} is {}", task.name, task.observed)));
     let why = why.or(blocked_reason(last).map(|detail| format!("; it {detail}")));
+    let why = why.or(last.has_canary.then(|| format!("; {}", last.message)));
     let what = match removal {
         true => "still has tasks",
         false if last.job => "has not completed",

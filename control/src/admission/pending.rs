@@ -27,6 +27,7 @@ pub(crate) fn activate_pending_spec(
             author.clone_from(&pending.author);
         }
     }
+    changes.extend(super::strategy::check(state, &changes, now)?);
     changes.push(set_pending_change(service, &changes, None));
     let policy = if pending.abandons_data { DataPolicy::Abandon } else { DataPolicy::Protect };
     changes.extend(data_guard::check(state, &changes, policy, now)?);

@@ -40,12 +40,17 @@ impl Describer<'_> {
                 self.object("service.create", &created.unwrap_or(spec).name, image(spec))
             }
             Request::UpdateService { service, .. } => self.service("service.update", service, self.update()),
+            Request::SetAutoscale { service, policy, .. } => {
+                let range = policy.as_ref().map(|it| format!("min={} max={}", it.min, it.max));
+                self.service("service.autoscale", service, range.unwrap_or_else(|| "disabled".into()))
+            }
             Request::ScaleService { service, replicas } => {
                 self.service("service.scale", service, format!("replicas={replicas}"))
             }
             Request::RollbackService { service, .. } => {
                 self.service("service.rollback", service, self.update())
             }
+            Request::PromoteCanary { service } => self.service("service.promote", service, ""),
             Request::PauseUpdate { service, pause: true } => self.service("service.pause", service, ""),
             Request::PauseUpdate { service, pause: false } => self.service("service.resume", service, ""),
             Request::RemoveService { service } | Request::RemoveServiceWithin { service, .. } => {
@@ -95,6 +100,10 @@ impl Describer<'_> {
             Request::ChangeAccounts(action) => {
                 let (action, namespace, object, detail) = action.describe();
                 AuditRecord { namespace, ..self.cluster(action, &object, detail) }
+            }
+            Request::ChangeSync { name, action } => {
+                let (action, detail) = action.describe();
+                self.object(action, name, detail)
             }
             Request::ChangeNamespace { name, action } => {
                 let (action, detail) = action.describe();

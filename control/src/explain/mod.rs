@@ -4,13 +4,16 @@
 //! Nothing is guessed. Rejection reasons come from the scheduler's own filters. Reasons for waiting come from a dry
 //! run of the leader's control loop, which records each decision to wait.
 
+mod autoscale;
 mod cron;
 mod node;
 mod priority;
 mod service;
+mod sync;
 mod task;
 
 pub use crate::lookup::ObjectRef;
+pub use sync::explain_sync;
 
 use crate::control_loop;
 use crate::ids::NodeId;
@@ -92,9 +95,9 @@ pub fn explain(
     };
     match about {
         ObjectRef::Task(task) => state.task(task).map(|task| explainer.explain_task(task)),
-        ObjectRef::Service(service) => {
-            state.service(service).map(|service| explainer.explain_service(service))
-        }
+        ObjectRef::Service(service) => state
+            .service(service)
+            .map(|service| sync::with_sync(state, service, now, explainer.explain_service(service))),
         ObjectRef::Node(node) => state.node(node).map(|node| explainer.explain_node(node, state)),
     }
 }
@@ -163,6 +166,7 @@ fn describe_wait_reason(why: WaitReason) -> &'static str {
         WaitReason::UpdateDelay => "the update delay after this slot",
         WaitReason::MonitorPeriod => "the monitor period of the new tasks",
         WaitReason::HealthyTime => "the new task to stay up for the configured healthy time",
+        WaitReason::SlotOrder => "the previous slot to be healthy, or to stop (--order slots)",
         WaitReason::Turn => "other slots of the service to be replaced first",
         WaitReason::DisruptionBudget => "other tasks of the service to become available (--max-disrupted)",
         WaitReason::Deadline => "progress: the update fails if no new task starts",

@@ -9,47 +9,58 @@ macro_rules! classify {
 
 classify! {
     ServiceSpec {
-        checked: labels task endpoint update scheduling;
+        checked: labels task endpoint update scheduling strategy;
         harmless: name mode rollback depends_on optional_dependencies spelling defaults;
     }
     TaskSpec { checked: containers placement; harmless: resources restart networks force on_node_loss addresses; }
     ContainerSpec {
         checked: labels workdir mounts health readiness options;
         harmless: name image image_digest command args hostname env user init stop_signal tty read_only stop_grace
-            keeps_unhealthy uses_private_images;
+            keeps_unhealthy role awaits_healthy resources uses_private_images;
     }
     // Validation accepts only namespaced sysctls. The host's user namespace is the default, and `hosts` only adds names.
     RuntimeOptions {
         checked: dns cap_add ulimits devices oom_score_adj seccomp new_privileges apparmor privileged host_pid host_ipc
-            secrets configs log host_network api replaces_any_socket api_namespaces restricts_volumes;
-        harmless: groups stdin hosts sysctls cap_drop shm_bytes userns domainname standalone awaits_listener;
+            secrets configs log host_network api replaces_any_socket api_namespaces restricts_volumes
+            scratch subpaths content_directories field_files post_start pre_stop startup_probe;
+        harmless: groups stdin hosts sysctls cap_drop shm_bytes userns domainname standalone awaits_listener
+            field_env expands_variables liveness_only fs_group run_as_group run_as_non_root;
     }
     DnsConfig { checked: servers; harmless: search options; }
     Ulimit { checked: hard; harmless: soft; }
     Device { checked: source; harmless: target access; }
     LogDriver { checked: name; harmless: options; }
-    ContentFile { checked: payload target; harmless: content name version uid gid mode template on_change; }
+    ContentFile { checked: payload target; harmless: content name version uid gid mode template on_change as_env; }
     VolumeSpec { checked: options; harmless: labels; }
     Upload { checked: ; harmless: path digest bytes is_file on_conflict sequence; }
     EnvVar { checked: ; harmless: name value; }
     HealthSpec { checked: test; harmless: interval timeout start_period start_interval retries; }
     Readiness { checked: probe; harmless: interval timeout retries; }
-    HttpProbe { checked: ; harmless: path port; }
+    HttpProbe { checked: ; harmless: path port tls headers; }
+    GrpcProbe { checked: ; harmless: port service; }
+    ScratchMount { checked: target; harmless: name read_only in_memory size_bytes; }
+    FieldFile { checked: target; harmless: text field mode; }
+    LifecycleHook { checked: action workdir; harmless: sleep user env; }
     // Consumption is a matter of quotas. Nodes choose the devices that they offer as generic resources.
     TaskResources { checked: ; harmless: limits reservations generic bounds; }
+    ContainerResources { checked: ; harmless: limits reservations default_limits default_reservations; }
     TaskDefaults { checked: ; harmless: limits reservations constraints timezone; }
+    RolloutStrategy { checked: canary once; harmless: ordering; }
+    UpdateOptions { checked: canary resets_volumes; harmless: skips_canary; }
+    CanaryConfig { checked: ; harmless: weight duration replicas blue_green; }
+    SlotOrdering { checked: ; harmless: first_slot parallel update_from_slot; }
     Scheduling { checked: priority; harmless: preempts max_disrupted; }
     Resources { checked: ; harmless: nano_cpus memory_bytes; }
     Bounds { checked: ; harmless: pids swap io_weight io huge_pages layer_bytes; }
     IoBound { checked: ; harmless: device read_bps write_bps; }
-    RestartPolicy { checked: ; harmless: condition delay max_attempts window; }
+    RestartPolicy { checked: ; harmless: condition delay max_attempts window in_place; }
     Placement { checked: tolerations; harmless: constraints preferences max_per_node platforms affinities strategy; }
     Platform { checked: ; harmless: os arch; }
     UpdateConfig {
         checked: failure_action;
         harmless: parallelism delay monitor max_failure_permille order progress_deadline healthy_time;
     }
-    EndpointSpec { checked: ports http; harmless: mode client_affinity allow aliases; }
+    EndpointSpec { checked: ports http; harmless: mode client_affinity allow aliases named; }
     PortSpec { checked: published; harmless: protocol target mode proxy_protocol host_ip; }
     Allow { checked: ; harmless: from port; }
     // Gateways connect only to tasks, also for forward authentication. Hostnames are a matter of quotas.
@@ -60,7 +71,7 @@ classify! {
         harmless: omits_networks omits_digest omits_platforms omits_versions has_legacy_networks updates differences;
     }
     DeclaredSet {
-        checked: contents services backups;
+        checked: autoscale contents services backups;
         harmless: owner origin networks prune compose keep ignores_dependencies recreates cron_jobs;
     }
     DeclaredService { checked: spec; harmless: fields networks; }
@@ -70,6 +81,11 @@ classify! {
     NetworkSpec { checked: ; harmless: name labels subnet prefix gateway mtu attachable internal isolated ip_range; }
     ContentSpec { checked: name labels payload; harmless: kind template; }
     CronSpec { checked: ; harmless: schedule overlap catch_up spread keep_successful keep_failed at_most_once; }
+    // The maximum counts toward the priority check.
+    AutoscalePolicy {
+        checked: max;
+        harmless: min cpu_percent rps warmup scale_down_delay idle_timeout wake_timeout schedules;
+    }
     Schedule { checked: ; harmless: expressions timezone; }
     // Hooks run in a service that uses the volume.
     BackupSpec {

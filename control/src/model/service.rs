@@ -55,6 +55,8 @@ declare! {
         pub pending: Option<Box<PendingSpec>> [level 7],
         /// The name of the cron job, if the service is one of its runs.
         pub run_of: Option<String> [level 7],
+        /// The autoscaling policy, and the replica count that overrides the spec's.
+        pub autoscale: Option<Box<super::Autoscale>> [level 7],
     }
 }
 
@@ -105,6 +107,13 @@ impl Service {
 
     /// The earliest retained revision that has this version of the task spec.
     pub fn revision_for_version(&self, spec_version: u64) -> Option<u64> {
+        // The revisions after the stable one may be gone.
+        if let Some(stable) = self.stable().filter(|it| it.spec_version == spec_version)
+            && stable.revision + 1 != self.revision
+            && self.earlier_revision(stable.revision + 1).is_none()
+        {
+            return Some(stable.revision);
+        }
         let (mut version, mut first, mut task) = (self.spec_version, self.revision, &self.spec.task);
         for earlier in self.previous.iter().rev() {
             if earlier.spec.task != *task {
@@ -159,7 +168,8 @@ impl Service {
     pub fn last_good_revision(&self) -> Option<&Revision> {
         let other = |revision: &&Revision| revision.spec.task != self.spec.task;
         let good = self.previous.iter().rev().filter(other).find(|revision| revision.settled);
-        good.or_else(|| self.previous.iter().rev().find(other))
+        let stable = self.canary().and(self.stable_revision()).filter(other);
+        stable.or(good).or_else(|| self.previous.iter().rev().find(other))
     }
 }
 
@@ -207,6 +217,8 @@ declare! {
         pub optional_dependencies: BTreeSet<String> [level 7] [json "OptionalDependencies"],
         /// The priority and the disruption budget, unless the defaults apply.
         pub scheduling: Option<Scheduling> [level 7] [json "Scheduling"],
+        /// The canary and the slot ordering, if the service has either.
+        pub strategy: Option<super::RolloutStrategy> [level 7] [json "RolloutStrategy"],
         /// The form in which the last Docker API client submitted the spec.
         pub spelling: Option<Spelling> [level 7] [json elsewhere],
         /// The settings in `task` that come from the namespace, and that clients do not see as part of the spec.
@@ -250,6 +262,7 @@ impl ServiceSpec {
             optional_dependencies: Default::default(),
             defaults: Default::default(),
             scheduling: None,
+            strategy: None,
             spelling: None,
         }
     }

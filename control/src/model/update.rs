@@ -95,6 +95,10 @@ declare! {
         pub failed_task: Option<TaskId> [json "FailedTask"],
         /// Whether this rollback was started automatically.
         pub automatic: bool [json elsewhere],
+        /// The canary that the update began with.
+        pub canary: Option<super::Canary> [level 7] [json "Canary"],
+        /// The revision that runs beside a canary, or in the ordered slots that the update has not reached.
+        pub stable: Option<super::StableRevision> [level 7] [json "Stable"],
     }
 }
 

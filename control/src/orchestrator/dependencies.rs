@@ -127,13 +127,13 @@ fn has_failed(state: &State, dependency: &Service, waiting: &Service) -> bool {
 fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
     let may_be_undone = service.spec.update.failure_action == FailureAction::Rollback
         && service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
-    if service.pending.is_some() || may_be_undone {
+    if service.pending.is_some() || may_be_undone || service.active_canary().is_some() {
         return false;
     }
     let slots = open_slots(state, service.id);
     let (satisfied, left): (Vec<_>, Vec<_>) =
         slots.iter().partition(|(_, tasks)| slot_satisfies(state, service, tasks, condition));
-    match service.spec.mode.replicas() {
+    match service.effective_mode().replicas() {
         Some(0) => true,
         // A job counts as started once its first task has started.
         _ if service.spec.mode.is_job() && condition != Condition::Completed => !satisfied.is_empty(),

@@ -35,7 +35,7 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service) {
     let occupied = builder.state().occupied_slots(service.id);
     for slot in new {
         builder.create_task(
-            service.id,
+            service,
             slot,
             StartSchedule { not_before: builder.now, ..StartSchedule::default() },
             &occupied,
@@ -80,7 +80,7 @@ pub(crate) fn desired_task_count(state: &State, service: &Service) -> u32 {
         None => total.saturating_sub(job::completed_slot_count(state, service)),
         Some(_) => 0,
     };
-    match service.spec.mode {
+    match service.effective_mode() {
         Mode::Replicated { replicas } => replicas,
         Mode::Global => eligible_node_count(state, service),
         Mode::ReplicatedJob { completions, .. } => left(completions).min(service.spec.mode.max_concurrency()),

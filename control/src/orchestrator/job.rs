@@ -60,7 +60,7 @@ fn scale_slots(builder: &mut PlanBuilder, service: &Service) {
     let occupied = builder.state().occupied_slots(service.id);
     for slot in free {
         builder.create_task(
-            service.id,
+            service,
             slot,
             StartSchedule { not_before: builder.now, ..StartSchedule::default() },
             &occupied,

@@ -1,10 +1,12 @@
 //! Creates, starts, stops and replaces the tasks of a service's slots.
 
+pub(crate) mod canary;
 mod data;
 mod dependencies;
 mod global;
 mod job;
 mod loss;
+mod ordered;
 mod pass_budget;
 mod replicated;
 mod restart;
@@ -40,9 +42,12 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId) {
         if service.held {
             return;
         }
-        let continues = match service.spec.mode {
+        let continues = match service.effective_mode() {
             Mode::Replicated { replicas } => {
-                replicated::scale(builder, &service, replicas);
+                match service.ordering() {
+                    Some(ordering) => ordered::scale(builder, &service, ordering, replicas),
+                    None => replicated::scale(builder, &service, replicas),
+                }
                 true
             }
             Mode::Global => {
@@ -53,6 +58,12 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId) {
         };
         if !continues {
             break;
+        }
+        if service.traffic_split().is_some() {
+            if canary::reconcile(builder, &service) {
+                continue;
+            }
+            return loss::record_retention_reasons(builder, id);
         }
         slots::stop_duplicate_tasks(builder, &service);
         slots::reconcile_slots(builder, &service);

@@ -48,8 +48,8 @@ impl PassBudget {
 
 /// The difference between a service's slot count and its replica count, in either direction.
 pub(crate) fn replica_gap(builder: &mut PlanBuilder, service: &Service) -> usize {
-    match service.spec.mode {
-        _ if service.held => 0,
+    match service.effective_mode() {
+        _ if service.held || service.ordering().is_some_and(|it| !it.parallel) => 0,
         Mode::Replicated { replicas } => builder.slots(service.id).len().abs_diff(replicas as usize),
         Mode::Global | Mode::ReplicatedJob { .. } | Mode::GlobalJob { .. } => 0,
     }

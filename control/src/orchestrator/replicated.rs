@@ -24,9 +24,10 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, replicas: u32)
         let mut leaving = builder.tasks_to_remove(service.id);
         leaving.retain(|task| builder.state().may_be_running(task));
         let occupied = leaving.iter().map(|task| task.slot).collect();
+        let stable = service.active_canary().and_then(|_| service.at_stable_revision());
         for slot in free {
             builder.create_task(
-                service.id,
+                stable.as_ref().unwrap_or(service),
                 slot,
                 StartSchedule { not_before: builder.now, ..StartSchedule::default() },
                 &occupied,

@@ -55,14 +55,19 @@ pub(super) fn decide_restart(service: &Service, tasks: &[Arc<Task>], now: Timest
     let failures = if is_first { 1 } else { last.failures.saturating_add(1) };
     // An exit time in the future was recorded by a leader whose clock was wrong, so it causes no delay.
     let due = if last.status.at > now { now } else { last.status.at.after(restart_delay(policy, failures)) };
-    let Some(free) = next_allowed_attempt_at(policy, tasks, service.spec_version, last.restarts) else {
+    let Some(free) = next_allowed_attempt_at(policy, tasks, service.spec_version, last.counted_restarts())
+    else {
         return RestartDecision::Never;
     };
     let at = due.max(free);
     if last.status.running_at.is_none() && at > now {
         return RestartDecision::Wait(at);
     }
-    RestartDecision::At(StartSchedule { not_before: at, restarts: last.restarts.saturating_add(1), failures })
+    RestartDecision::At(StartSchedule {
+        not_before: at,
+        restarts: last.counted_restarts().saturating_add(1),
+        failures,
+    })
 }
 
 /// Whether the node reported that the task exited although it was not asked to stop.

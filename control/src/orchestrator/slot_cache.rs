@@ -36,7 +36,8 @@ impl PlanBuilder {
 
     /// The open slots of a service that may need changes; all of them during an update.
     pub(crate) fn unsettled_slots(&mut self, service: &Arc<Service>) -> Arc<Slots> {
-        if service.update_status.as_ref().is_some_and(|status| status.state.is_moving()) {
+        let is_mixed = service.stable().is_some() || service.ordering().is_some();
+        if is_mixed || service.update_status.as_ref().is_some_and(|status| status.state.is_moving()) {
             return self.slots(service.id);
         }
         let now = self.now;

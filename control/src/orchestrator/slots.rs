@@ -5,7 +5,7 @@ use super::restart::{self, RestartDecision};
 use super::{data, global, job, update};
 use crate::ids::ServiceId;
 use crate::model::matching;
-use crate::model::{Condition, Desired, Observed, Service, Slot, Task, UpdateOrder};
+use crate::model::{Condition, Desired, Observed, Service, Slot, Task, UpdateOrder, UpdateState};
 use crate::plan::{PlanBuilder, StartSchedule, WaitReason, WaitSubject};
 use crate::shutdown;
 use crate::state::State;
@@ -54,10 +54,10 @@ pub(super) fn stop_duplicate_tasks(builder: &mut PlanBuilder, service: &Arc<Serv
 
 /// The task to keep: the newest running task, since clients may already be connected to it, or else the task that has
 /// progressed furthest.
-fn preferred_task(tasks: &[Arc<Task>]) -> Option<&Arc<Task>> {
+pub(super) fn preferred_task(tasks: &[Arc<Task>]) -> Option<&Arc<Task>> {
     let running = tasks.iter().filter(|task| task.observed == Observed::Running);
     let furthest = || tasks.iter().max_by_key(|task| (task.observed, std::cmp::Reverse(task.meta.number)));
-    running.max_by_key(|task| task.meta.number).or_else(furthest)
+    running.max_by_key(|task| (task.spec_version, task.meta.number)).or_else(furthest)
 }
 
 /// A slot's old and new task, if both should exist for now: the update order is start-first, and the new task has not
@@ -83,6 +83,10 @@ fn start_first_pair(
         return Some(if may_begin { vec![new] } else { vec![old, new] });
     }
     let running_at = new.status.running_at.filter(|_| new.observed == Observed::Running);
+    let running_at = match new.status.last_restart_at {
+        Some(restarted_at) => running_at.filter(|_| new.is_serving()).map(|at| at.max(restarted_at)),
+        None => running_at,
+    };
     match running_at.map(|at| at.after(service.active_update_config().healthy_time)) {
         Some(due) if due <= builder.now => None,
         Some(due) => {
@@ -121,6 +125,9 @@ pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>)
         {
             continue;
         }
+        let stable = retained_revision(service, slot, tasks)
+            .or_else(|| super::ordered::revision_until_turn(builder.state(), service, tasks));
+        let service: &Service = stable.as_ref().unwrap_or(service);
         match restart::decide_restart(service, tasks, builder.now) {
             RestartDecision::Never => {}
             RestartDecision::Wait(until) => {
@@ -128,13 +135,22 @@ pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>)
             }
             RestartDecision::At(start) => {
                 let occupied = occupied.get_or_insert_with(|| builder.state().occupied_slots(service.id));
-                builder.create_task(service.id, slot, start, occupied);
+                builder.create_task(service, slot, start, occupied);
                 for ended in tasks.iter().filter(|task| !task.is_live() && task.is_wanted()) {
                     builder.set_desired_state(ended.id, Desired::Shutdown);
                 }
             }
         }
     }
+}
+
+/// The service at its stable revision, if an ordered slot's next task uses that: the update has not reached the slot,
+/// and either leaves it out or is paused. A failure then does not spread a broken spec.
+pub(super) fn retained_revision(service: &Service, slot: Slot, tasks: &[Arc<Task>]) -> Option<Service> {
+    let status = service.ordering().and(service.update_status.as_ref())?;
+    let is_reached = tasks.last().is_some_and(|task| task.spec_version == service.spec_version);
+    let is_retained = service.holds_back(slot) || status.state == UpdateState::Paused && !tasks.is_empty();
+    if is_retained && !is_reached { service.at_stable_revision() } else { None }
 }
 
 /// Whether a task that no longer fills its slot reached a node, and did not exit on its own there.
@@ -146,7 +162,11 @@ pub(crate) fn was_interrupted(task: &Task) -> bool {
 pub(crate) fn will_not_restart(service: &Service, tasks: &[Arc<Task>]) -> bool {
     let ended = tasks.iter().all(|task| !task.is_live());
     let done = service.spec.mode.is_job() && job::is_done(tasks);
-    ended && !done && restart::decide_restart(service, tasks, Timestamp::default()) == RestartDecision::Never
+    let stable = tasks.last().filter(|_| ended).and_then(|last| retained_revision(service, last.slot, tasks));
+    ended
+        && !done
+        && restart::decide_restart(stable.as_ref().unwrap_or(service), tasks, Timestamp::default())
+            == RestartDecision::Never
 }
 
 /// Whether a slot's last task has exited with 0 and is not run again. Earlier tasks on lost nodes do not matter.
@@ -187,7 +207,7 @@ pub(super) fn start_prepared_tasks(builder: &mut PlanBuilder, id: ServiceId) {
     let mut held: Vec<_> = builder.unsettled_slots(&service).values().flatten().cloned().collect();
     held.retain(|task| task.desired == Desired::Ready && task.is_live() && !builder.state().is_lost(task));
     held.sort_by_key(|task| task.id);
-    if held.is_empty() {
+    if held.is_empty() || update::awaits_all_stopped(builder.state(), &service) {
         return;
     }
     let mut occupied = builder.state().occupied_slots(id);
@@ -211,7 +231,7 @@ pub(super) fn start_prepared_tasks(builder: &mut PlanBuilder, id: ServiceId) {
 
 /// Whether a task can stay on its node, given the node's current labels and taints and whether it is shutting down.
 /// Draining is ignored here, because tasks on drained nodes move according to the service's update config.
-fn may_stay_on_node(state: &State, task: &Task) -> bool {
+pub(super) fn may_stay_on_node(state: &State, task: &Task) -> bool {
     let Some(node) = state.node_of_task(task) else { return true };
     let is_permitted = matching::may_stay_on_node(&task.spec.placement, node)
         || data::awaits_volume_move(state, task, false);

@@ -3,9 +3,9 @@
 //! what happens on failures.
 
 use super::restart::{self, RestartDecision};
-use super::slots::{Slots, has_exited_early, inherit_restart_counters};
+use super::slots::{Slots, has_exited_early, inherit_restart_counters, retained_revision};
 use super::stall::stalled_slots;
-use super::{data, global};
+use super::{data, global, ordered};
 use crate::allocator;
 use crate::ids::{ServiceId, TaskId};
 use crate::level;
@@ -65,6 +65,17 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     leaving.sort_by_key(|slot| {
         (slot.is_running() && !slot.tasks.iter().any(|task| task.is_kept_unhealthy()), slot.slot)
     });
+    if service.ordering().is_some() && !leaving.is_empty() {
+        leaving.sort_by_key(|slot| (slot.is_serving(), std::cmp::Reverse(slot.slot)));
+        if ordered::is_degraded(builder.state(), &service, &all) {
+            builder.record_wait(WaitSubject::Service(id), WaitReason::SlotOrder);
+            let state = builder.state();
+            leaving.retain(|slot| {
+                slot.must_move
+                    || !(slot.is_serving() || ordered::awaits_proof(state, &service, &all[&slot.slot]))
+            });
+        }
+    }
     let width = match service.active_update_config().parallelism {
         0 => usize::MAX,
         width => width as usize,
@@ -81,8 +92,9 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
         // A slot whose tasks never ran is replaced regardless of the limit, since that interrupts nothing.
         let counts = slot.tasks.iter().any(|task| task.status.running_at.is_some());
         let budget_left = if slot.must_move { budget.saturating_sub(waiting) } else { budget };
-        if budget_left > 0 || !counts {
-            let holds_up = replace(builder, &service, &slot, &all[&slot.slot]);
+        if budget_left > 0 || !counts || awaits_recovery(builder.state(), &service, &all[&slot.slot]) {
+            let stable = retained_revision(&service, slot.slot, &all[&slot.slot]);
+            let holds_up = replace(builder, stable.as_ref().unwrap_or(&service), &slot, &all[&slot.slot]);
             // If the previous release never became healthy, try the new release in this slot before any other slot.
             let has_run = all[&slot.slot].iter().any(|task| task.status.running_at.is_some());
             let is_trial = has_run && slot.tasks.iter().any(|task| task.observed == Observed::Starting);
@@ -108,6 +120,7 @@ fn update_in_place(builder: &mut PlanBuilder, service: &Arc<Service>) {
         task.is_live()
             && task.is_wanted()
             && has_files(task)
+            && !service.holds_back(task.slot)
             && task.spec_version != service.spec_version
             && task.spec != service.spec.task
             && task.spec.can_update_in_place_to(&service.spec.task)
@@ -124,10 +137,10 @@ fn update_in_place(builder: &mut PlanBuilder, service: &Arc<Service>) {
 /// Whether a task's node has capacity for the service's new reservations, besides those of its other tasks.
 fn has_capacity(state: &State, service: &Service, task: &Task) -> bool {
     let Some(node) = state.node_of_task(task) else { return false };
-    let (wanted, had) = (service.spec.task.resources.reservations, task.spec.resources.reservations);
+    let (wanted, had) = (service.spec.task.total_reservations(), task.spec.total_reservations());
     let others = state.tasks_on(node.id).filter(|other| other.is_live() && other.id != task.id);
     let (cpus, memory) = others.fold((0_u64, 0_u64), |(cpus, memory), other| {
-        let reserved = other.spec.resources.reservations;
+        let reserved = other.spec.total_reservations();
         (cpus.saturating_add(reserved.nano_cpus), memory.saturating_add(reserved.memory_bytes))
     });
     if !level::node_supports(node, &service.spec.task) {
@@ -179,6 +192,10 @@ impl OutdatedSlot {
         (!tasks.is_empty()).then_some(Self { slot, tasks, must_move: drained, has_successor })
     }
 
+    fn is_serving(&self) -> bool {
+        self.tasks.iter().any(|task| task.is_serving())
+    }
+
     fn is_running(&self) -> bool {
         self.tasks.iter().any(|task| task.observed == Observed::Running)
     }
@@ -196,7 +213,7 @@ pub(crate) fn is_held_by_budget(state: &State, task: &Task) -> bool {
 }
 
 /// Whether a task must leave its node: the node is drained, or the task is being rebalanced.
-fn must_leave_node(state: &State, service: &Service, task: &Task) -> bool {
+pub(super) fn must_leave_node(state: &State, service: &Service, task: &Task) -> bool {
     is_drained(state, task) || service.move_reason(task.id).is_some()
 }
 
@@ -215,7 +232,10 @@ pub(crate) fn is_current(state: &State, service: &Service, task: &Task) -> bool 
 
 /// As [`is_current`], for clients without the cluster's state. `node` is the task's node.
 pub(crate) fn runs_spec_of(service: &Service, task: &Task, node: Option<&Node>) -> bool {
-    if task.spec_version == service.spec_version || task.spec == service.spec.task {
+    if task.spec_version == service.spec_version
+        || service.holds_back(task.slot)
+        || task.spec == service.spec.task
+    {
         return true;
     }
     // A node must know from the task's start whether to fence it.
@@ -287,7 +307,7 @@ fn replace(
         true => OccupiedSlots::new(),
         false => builder.state().occupied_slots(service.id),
     };
-    builder.create_task(service.id, leaving.slot, start, &occupied);
+    builder.create_task(service, leaving.slot, start, &occupied);
     let first_try = start.failures == 0;
     for ended in tried.iter().filter(|task| !task.is_live() && task.is_wanted()) {
         builder.set_desired_state(ended.id, crate::model::Desired::Shutdown);
@@ -296,9 +316,12 @@ fn replace(
 }
 
 /// Whether a slot has a new task that is not running yet, or has not run for long enough. A slot whose new task has
-/// failed does not block other slots.
+/// failed does not block other slots, unless the update [waits for it](awaits_recovery).
 fn is_busy(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) -> bool {
     let state = builder.state();
+    if awaits_recovery(state, service, tasks) {
+        return true;
+    }
     let new = tasks.iter().rfind(|task| {
         task.is_live()
             && task.is_wanted()
@@ -318,6 +341,28 @@ fn is_busy(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) ->
         builder.defer_until(WaitSubject::Slot(service.id, new.slot), due, WaitReason::UpdateDelay);
     }
     due > builder.now
+}
+
+/// Whether an update waits for a slot in which the new spec has failed. With restarts in place, a crashing task keeps
+/// its slot busy, so one that has to be replaced does too, as in Kubernetes.
+fn awaits_recovery(state: &State, service: &Service, tasks: &[Arc<Task>]) -> bool {
+    let tried = || tasks.iter().filter(|task| task.spec_version == service.spec_version);
+    service.spec.task.restart.in_place
+        && is_updating(service)
+        && service.active_update_config().failure_action != FailureAction::Continue
+        && tried().any(|task| matches!(task.observed, Observed::Failed | Observed::Rejected))
+        && !tried().any(|task| task.is_serving() || task.observed == Observed::Completed)
+        && tried().all(|task| global::is_open(state, service, task.slot))
+}
+
+/// Whether new tasks wait for the old tasks of all slots to stop, as in Kubernetes' `Recreate` strategy.
+pub(super) fn awaits_all_stopped(state: &State, service: &Service) -> bool {
+    let config = service.active_update_config();
+    let is_stopping = |task: &Arc<Task>| !task.is_wanted() && !state.is_lost(task);
+    service.spec.task.restart.in_place
+        && is_updating(service)
+        && (config.order, config.parallelism) == (UpdateOrder::StopFirst, 0)
+        && state.possibly_running_tasks(service.id).any(is_stopping)
 }
 
 /// Whether a task that must be replaced is on a lost node. Such a task is replaced when its node returns.
@@ -358,6 +403,7 @@ fn is_in_monitor_period(builder: &mut PlanBuilder, service: &Service, all: &Slot
     let state = builder.state();
     let runs = |task: &&Arc<Task>| {
         task.observed == Observed::Running
+            && !service.holds_back(task.slot)
             && task.is_wanted()
             && !state.is_lost(task)
             && is_current(state, service, task)
@@ -401,7 +447,10 @@ fn detect_failure(
             && !is_current(builder.state(), service, task)
             && global::is_open(builder.state(), service, task.slot)
     };
-    let left = awaits_first_start(builder.state(), all, stalled) || all.values().flatten().any(outdated);
+    let is_failing = all.values().any(|tasks| awaits_recovery(builder.state(), service, tasks));
+    let left = is_failing
+        || awaits_first_start(builder.state(), all, stalled)
+        || all.values().flatten().any(outdated);
     if !left {
         return None;
     }
@@ -461,7 +510,10 @@ pub(crate) fn format_seconds(time: Duration) -> String {
     }
 }
 
-fn exit_reason(task: &Task) -> String {
+pub(super) fn exit_reason(task: &Task) -> String {
+    if let Some(text) = task.describe_restarts().filter(|_| task.is_live()) {
+        return text;
+    }
     match (task.status.error.as_str(), task.status.exit_code) {
         ("", Some(code)) => format!("exited with code {code}"),
         ("", None) => task.observed.to_string(),
@@ -499,6 +551,7 @@ fn has_failed_early(state: &State, service: &Service, task: &Task) -> bool {
     let early = task.status.running_at.is_none_or(|began| task.status.at.since(began) < monitor);
     match task.observed {
         _ if task.status.preempted_at.is_some() => false,
+        _ if task.has_restarted_within(monitor) => true,
         Observed::Failed | Observed::Rejected => early,
         Observed::Completed => early && !service.may_complete() || has_exited_early(state, service, task),
         Observed::Starting => task.is_kept_unhealthy(),
@@ -624,7 +677,7 @@ pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
     for new in
         builder.state().unscheduled_tasks().filter(waits).filter(|task| task.status.nominated_node.is_none())
     {
-        let service = builder.state().service(new.service);
+        let service = builder.state().service(new.service).filter(|it| it.traffic_split().is_none());
         let Some(service) = service.filter(|s| s.active_update_config().order == UpdateOrder::StartFirst)
         else {
             continue;

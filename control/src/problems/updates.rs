@@ -1,7 +1,7 @@
 //! Updates that were paused or rolled back, or that are blocked by their dependencies.
 
 use super::{Kind, Problem, Severity, Subject};
-use crate::model::{Service, UpdateState};
+use crate::model::{Canary, CanaryPhase, Service, UpdateState};
 use crate::state::State;
 use crate::time::Timestamp;
 use crate::{convergence, rollout};
@@ -32,7 +32,12 @@ fn classify_update(state: &State, service: &Service, now: Timestamp) -> Option<(
         let progress = convergence::service_progress(state, service.id);
         progress.is_some_and(|progress| progress.is_settled() && progress.completed > 0)
     };
+    let needs_decision = |canary: Canary| match canary.phase {
+        CanaryPhase::Analyzing => canary.config.duration.is_zero(),
+        phase => phase == CanaryPhase::Inconclusive,
+    };
     let (kind, since) = match status.state {
+        UpdateState::Updating if status.canary.is_some_and(needs_decision) => (Kind::Canary, status.since),
         // A later attempt has completed the work.
         UpdateState::Paused if has_completed() => return None,
         UpdateState::Paused | UpdateState::RollbackPaused => {

@@ -69,7 +69,7 @@ fn assess_release(state: &State, release: &Release, now: Timestamp) -> ReleaseAs
             Stage::Failed | Stage::Paused | Stage::TimedOut => return ended(ReleaseOutcome::Failed),
             Stage::RollingBack | Stage::RolledBack => return ended(ReleaseOutcome::RolledBack),
             Stage::Superseded => drop(superseded.get_or_insert_with(|| format!("by {}", status.reason))),
-            Stage::Converging | Stage::Stabilizing => {
+            Stage::Converging | Stage::Stabilizing | Stage::CanaryReady | Stage::Inconclusive => {
                 (is_open, next) = (true, next.into_iter().chain(status.next).min());
             }
             Stage::Succeeded => {}

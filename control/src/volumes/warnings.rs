@@ -161,11 +161,11 @@ fn tracks_current_copies(spec: &ServiceSpec) -> bool {
 
 fn unreachable_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
     let slots = match spec.mode {
-        Mode::Replicated { replicas } => 1..=replicas.min(SLOTS_MAX),
-        Mode::ReplicatedJob { completions, .. } => 1..=completions.min(SLOTS_MAX),
+        Mode::Replicated { replicas } => spec.slot_numbers(replicas.min(SLOTS_MAX)),
+        Mode::ReplicatedJob { completions, .. } => spec.slot_numbers(completions.min(SLOTS_MAX)),
         Mode::Global | Mode::GlobalJob { .. } => return Vec::new(),
     };
-    let is_alone = slots.end() == &1;
+    let is_alone = slots.len() == 1;
     let waits = |claim| match claim {
         VolumeAffinity::Owns => spec.task.is_pinned_to_data(),
         VolumeAffinity::Shares => spec.task.is_pinned_to_data() && is_alone,

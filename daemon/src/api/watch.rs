@@ -85,9 +85,9 @@ fn rollout_progress(
     let reported = match stage {
         Stage::Converging | Stage::RollingBack => Reported::Converging,
         Stage::Stabilizing => Reported::Running,
-        Stage::Succeeded => Reported::Settled,
+        Stage::Succeeded | Stage::CanaryReady => Reported::Settled,
         // Older clients understand no other failure stage.
-        Stage::Failed | Stage::Superseded => Reported::Failed,
+        Stage::Failed | Stage::Superseded | Stage::Inconclusive => Reported::Failed,
         Stage::Paused => Reported::Paused,
         Stage::TimedOut => Reported::TimedOut,
         Stage::RolledBack => Reported::RolledBack,
@@ -102,7 +102,11 @@ fn rollout_progress(
         })
         .collect();
     tasks.sort_by_key(|task| (task.slot, task.meta.number));
+    let canary = state.service(service)?.active_canary().filter(|_| !hides_tasks);
     let progress = pb::ServiceProgress {
+        has_canary: canary.is_some(),
+        inconclusive: stage == Stage::Inconclusive,
+        canary_duration_ms: canary.map_or(0, |canary| canary.config.duration.as_millis() as u64),
         state: reported.into(),
         superseded: stage == Stage::Superseded,
         running: if progress.is_job { progress.running } else { progress.up_to_date },

@@ -2,17 +2,20 @@
 //! function from text to a value of the model; its error is a message for the user, with an example.
 
 mod amounts;
+mod canary;
 mod containers;
 mod content_files;
 pub mod glob;
 mod limits;
 mod mounts;
+mod pod_options;
 mod ports;
 mod sizes;
 mod splitting;
 mod timestamps;
 
 pub use amounts::{format_cpus, format_duration, humanize_duration, parse_bytes, parse_cpus, parse_duration};
+pub use canary::{parse_canary_replicas, parse_canary_weight};
 pub use containers::{
     host_address_text, normalize_capability, parse_device, parse_extra_host, parse_host_address, parse_label,
     parse_ulimit, parse_userns,
@@ -21,6 +24,7 @@ pub use content_files::{on_change, parse_content_file, parse_permission_bits};
 pub use limits::{parse_device_rate, parse_huge_pages, parse_permille, parse_storage_size, parse_swap};
 pub(crate) use mounts::{ShortMount, parse_scope};
 pub use mounts::{mount, parse_tmpfs, parse_volume};
+pub use pod_options::{parse_hook, parse_probe, parse_scratch};
 pub(crate) use ports::{parse_host_ip, parse_protocol, port_pairs};
 pub use ports::{port, port_range};
 pub use rswarm_control::csv::split_fields;

@@ -2,7 +2,7 @@
 
 use super::stream::progress_stream;
 use super::{
-    TASKS_SHOWN_MAX, WaitOptions, final_outcome, follow_up_hint, print_log_tail, print_outcome,
+    SeenCanaries, TASKS_SHOWN_MAX, WaitOptions, final_outcome, follow_up_hint, print_log_tail, print_outcome,
     progress_lines, timeout_failure,
 };
 use crate::failure::format_error;
@@ -12,7 +12,7 @@ use futures_util::stream::{self, StreamExt};
 use pb::service_progress::State;
 use std::collections::BTreeMap;
 use std::io::Write as _;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The number of services that are watched at the same time: a connection carries at most 200 calls.
 const MAX_CONCURRENT_WATCHES: usize = 64;
@@ -74,8 +74,22 @@ pub async fn wait_for_all(
     services: Vec<WaitTarget>,
     options: &WaitOptions,
 ) -> Result<()> {
+    wait_for_services(cx, client, services, options).await.map(drop)
+}
+
+/// Like [`wait_for_all`], for a caller that also waits for a release.
+///
+/// # Errors
+/// As [`wait_for_all`].
+pub async fn wait_for_services(
+    cx: &mut Context,
+    client: &mut Client,
+    services: Vec<WaitTarget>,
+    options: &WaitOptions,
+) -> Result<SeenCanaries> {
+    let mut canaries = SeenCanaries::default();
     if options.detach {
-        return Ok(());
+        return Ok(canaries);
     }
     let started = Instant::now();
     let streams: Vec<_> = services
@@ -91,17 +105,16 @@ pub async fn wait_for_all(
     let (mut progress, mut last_error) = (cx.new_progress(), None);
     // A terminal shows a limited number of lines; elsewhere each line is printed once.
     let max_lines = if cx.is_terminal { TASKS_SHOWN_MAX + 2 } else { usize::MAX };
-    let deadline = tokio::time::sleep(options.timeout);
-    tokio::pin!(deadline);
     while !waiting.is_empty() {
+        let timeout = options.timeout(canaries);
         let (at, message) = tokio::select! {
             next = messages.next() => match next {
                 Some(next) => next,
                 None => break,
             },
-            () = &mut deadline => {
+            () = tokio::time::sleep(timeout.saturating_sub(started.elapsed())) => {
                 for (service, last) in waiting.values() {
-                    let late = timeout_failure(&service.name, last, options.timeout, service.request.removal);
+                    let late = timeout_failure(&service.name, last, timeout, service.request.removal);
                     keep_worst_failure(cx, &mut last_error, late)?;
                 }
                 break;
@@ -115,6 +128,12 @@ pub async fn wait_for_all(
             }
         };
         let Some(waited) = waiting.get_mut(&at) else { continue };
+        if let Ok(next) = &message {
+            let added =
+                Duration::from_millis(next.canary_duration_ms.saturating_sub(waited.1.canary_duration_ms));
+            canaries.duration = canaries.duration.saturating_add(added);
+            canaries.awaits_promotion |= next.has_canary && next.state() == State::Settled;
+        }
         if let Some(end) = record_progress(waited, message) {
             if cx.is_terminal {
                 progress.clear(&mut cx.err)?;
@@ -140,13 +159,14 @@ pub async fn wait_for_all(
             progress.redraw(&mut cx.err, render_frame(&waiting, max_lines))?;
         }
     }
-    last_error.map_or(Ok(()), |failure| Err(failure.into()))
+    last_error.map_or(Ok(canaries), |failure| Err(failure.into()))
 }
 
 /// Keeps the more significant failure, so that the exit code does not depend on the order of events. Prints the other.
 fn keep_worst_failure(cx: &mut Context, worst: &mut Option<Failure>, mut failure: Failure) -> Result<()> {
-    const SEVERITY_ORDER: [ExitStatus; 6] = [
+    const SEVERITY_ORDER: [ExitStatus; 7] = [
         ExitStatus::TimedOut,
+        ExitStatus::Inconclusive,
         ExitStatus::Superseded,
         ExitStatus::NotConverged,
         ExitStatus::Paused,

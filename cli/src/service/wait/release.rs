@@ -1,8 +1,8 @@
 //! Waits for the outcome of a release, so that the exit code agrees with `stack history`. A service that has converged
 //! can still fail, or be changed again, while the others are updated.
 
-use super::WaitOptions;
 use super::stream::RetryState;
+use super::{SeenCanaries, WaitOptions};
 use crate::output::units::format_duration;
 use crate::{Client, ExitStatus, Failure, pb};
 use pb::ReleaseOutcome as Outcome;
@@ -19,9 +19,10 @@ pub async fn release(
     client: &mut Client,
     (owner, number): (&str, u64),
     started: Instant,
+    canaries: SeenCanaries,
     options: &WaitOptions,
 ) -> Result<(), Failure> {
-    if options.detach || number == 0 {
+    if options.detach || number == 0 || canaries.awaits_promotion {
         return Ok(());
     }
     let fail = |exit, what: String| {
@@ -50,10 +51,10 @@ pub async fn release(
             Outcome::Failed => return fail(ExitStatus::NotConverged, format!("failed: {reason}")),
             Outcome::RolledBack => return fail(ExitStatus::RolledBack, format!("was rolled back: {reason}")),
             Outcome::Superseded => return fail(ExitStatus::Superseded, format!("was superseded: {reason}")),
-            Outcome::InProgress if started.elapsed() >= options.timeout => {
+            Outcome::InProgress if started.elapsed() >= options.timeout(canaries) => {
                 return fail(
                     ExitStatus::TimedOut,
-                    format!("has not finished after {}", format_duration(options.timeout)),
+                    format!("has not finished after {}", format_duration(options.timeout(canaries))),
                 );
             }
             Outcome::InProgress => tokio::time::sleep(POLL_INTERVAL).await,

@@ -26,8 +26,10 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
         Request::CreateService { spec, .. } => named(Action::WriteService, &spec.name),
         // Clients restart and scale by sending the whole spec, so the change decides whether this needs an editor.
         Request::UpdateService { service, .. } => on_service(Action::RestartService, service),
+        Request::SetAutoscale { service, .. } => on_service(Action::WriteService, service),
         Request::ScaleService { service, .. } => on_service(Action::ScaleService, service),
         Request::RollbackService { service, .. } => on_service(Action::RollBack, service),
+        Request::PromoteCanary { service } => on_service(Action::PauseUpdate, service),
         Request::PauseUpdate { service, .. } => on_service(Action::PauseUpdate, service),
         Request::RemoveService { service } | Request::RemoveServiceWithin { service, .. } => {
             on_service(Action::WriteService, service)
@@ -58,6 +60,7 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
                 named(Action::WriteCronJob, name)
             }
         },
+        Request::ChangeSync { name, action } => action.authorize(state, caller, name).map(Some),
         Request::ApplySet(set) => named(Action::WriteStack, &set.owner),
         Request::RollbackSet { owner, .. } | Request::RemoveSet { owner } => named(Action::WriteStack, owner),
         Request::CreateNetwork(spec) => named(Action::WriteNetwork, &spec.name),

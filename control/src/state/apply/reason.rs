@@ -7,9 +7,11 @@ use crate::state::{NewTask, Report, State};
 
 /// Why a task was created.
 pub(super) fn creation_reason(service: &Service, new: &NewTask) -> Box<str> {
-    let requested = match service.author.as_str() {
-        "" => format!("for revision {}", service.revision),
-        author => format!("for revision {} by {author}", service.revision),
+    let stable = service.stable_revision().filter(|_| new.spec_version != service.spec_version);
+    let (revision, author) = stable.map_or((service.revision, &service.author), |it| (it.number, &it.author));
+    let requested = match author.as_str() {
+        "" => format!("for revision {revision}"),
+        author => format!("for revision {revision} by {author}"),
     };
     match (new.restarts, new.failures) {
         (0, _) => requested.into(),
@@ -54,7 +56,7 @@ pub(super) fn desired_state_reason(state: &State, task: &Task, desired: Desired)
         _ if task.spec_version != service.spec_version => {
             format!("revision {} takes its place", service.revision).into()
         }
-        Desired::Remove => match service.spec.mode.replicas() {
+        Desired::Remove => match service.effective_mode().replicas() {
             Some(replicas) => format!("not needed any more: {replicas} are asked for").into(),
             None => "not needed any more".into(),
         },

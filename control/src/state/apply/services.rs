@@ -3,8 +3,9 @@
 use super::Transaction;
 use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::model::{
-    Content, Declaration, Desired, Endpoint, Labels, Network, PendingSpec, PortMode, Rebalance, Revision,
-    Rollout, Service, ServiceSpec, UpdateState, UpdateStatus, describe_for, namespace_of, same_namespace,
+    Canary, CanaryPhase, Content, Declaration, Desired, Endpoint, Labels, Network, PendingSpec, PortMode,
+    Rebalance, Revision, Rollout, Service, ServiceSpec, UpdateState, UpdateStatus, describe_for,
+    namespace_of, same_namespace,
 };
 use crate::state::{EventKind, Object, Owner, Rollback, StaleProposal, stale_error};
 use crate::time::Timestamp;
@@ -52,9 +53,15 @@ impl Transaction {
     ) -> Result<(), StaleProposal> {
         let old = self.service_at_version(id, version)?;
         self.check_service(id, spec, endpoint)?;
+        let canary = old.next_canary(spec, rollback.is_some());
+        let has_options = spec.strategy.is_some_and(|it| it.once != Default::default());
+        let spec = &spec.without_update_options();
         // Create no revision for an equivalent form of the same spec, or a rollback would change nothing.
-        if spec.is_respelling_of(&old.spec) && *endpoint == old.endpoint && rollback.is_none() {
-            self.put_service(Service { spec: spec.clone(), ..Service::clone(&old) });
+        let is_equivalent = spec.is_respelling_of(&old.spec) || has_options && *spec == old.spec;
+        if is_equivalent && *endpoint == old.endpoint && rollback.is_none() {
+            let mut service = Service { spec: spec.clone(), ..Service::clone(&old) };
+            self.update_strategy(&old, &mut service, canary);
+            self.put_service(service);
             return Ok(());
         }
         self.state.unindex_service(&old);
@@ -67,8 +74,6 @@ impl Transaction {
             settled: old.is_settled(),
             spec: old.spec.clone(),
         });
-        let surplus = service.previous.len().saturating_sub(Service::PREVIOUS_MAX);
-        service.previous.drain(..surplus);
         service.revision += 1;
         if spec.task != old.spec.task {
             service.spec_version += 1;
@@ -92,15 +97,23 @@ impl Transaction {
                 failed_task: rollback.and_then(|rollback| rollback.failed_task),
                 automatic: rollback.is_some_and(|rollback| rollback.automatic),
                 timed_out: false,
+                canary: None,
+                stable: None,
             });
         }
         author.clone_into(&mut service.author);
         service.spec_since = self.proposed_at;
         service.spec = spec.clone();
         service.endpoint = endpoint.clone();
+        self.update_strategy(&old, &mut service, canary);
+        while service.previous.len() > Service::PREVIOUS_MAX {
+            let is_stable = service.stable().is_some_and(|it| it.revision == service.previous[0].number);
+            service.previous.remove(usize::from(is_stable));
+        }
         self.state.index_service(&service);
         self.put_service(service);
-        Ok(())
+        let new = self.require_service(id)?;
+        self.stop_discarded_tasks(&old, &new)
     }
 
     pub(super) fn set_pending(
@@ -136,12 +149,17 @@ impl Transaction {
     ) -> Result<(), StaleProposal> {
         let mut service = Service::clone(&*self.require_service(id)?);
         let before = service.update_status.as_ref().map(|status| status.state);
-        if service.spec_version != spec_version || before != Some(was) {
+        let is_same_canary = service.canary().map(|it| it.sequence) == status.canary.map(|it| it.sequence);
+        if service.spec_version != spec_version || before != Some(was) || !is_same_canary {
             return stale_error(format!("service {} has changed", service.spec.name));
         }
         let resumes = was.is_paused() && status.state.is_moving();
         let since = if resumes { self.proposed_at } else { status.since };
-        service.update_status = Some(UpdateStatus { since, ..status.clone() });
+        let canary = status.canary.map(|it| Canary { sequence: it.sequence + 1, ..it });
+        let has_standby = canary.is_some_and(|it| it.phase == CanaryPhase::Standby);
+        let is_mixed = !status.state.is_complete() || has_standby || service.spec.is_partitioned();
+        let stable = service.stable().filter(|_| is_mixed);
+        service.update_status = Some(UpdateStatus { since, canary, stable, ..status.clone() });
         self.put_service(service);
         Ok(())
     }
@@ -324,7 +342,7 @@ impl Transaction {
             return stale_error(format!("the name {} was taken", spec.name));
         }
         self.check_references(spec)?;
-        for (network, vip) in &endpoint.vips {
+        for (network, vip) in endpoint.all_vips() {
             match self.state.address_owner(*network, *vip) {
                 None | Some(Owner::Gateway(_)) => {}
                 Some(Owner::Service(owner)) if owner == id => {}
@@ -355,7 +373,7 @@ impl Transaction {
         }
     }
 
-    fn require_service(&self, id: ServiceId) -> Result<Arc<Service>, StaleProposal> {
+    pub(super) fn require_service(&self, id: ServiceId) -> Result<Arc<Service>, StaleProposal> {
         self.state.services.get(&id).cloned().ok_or_else(|| StaleProposal(format!("service {id} is gone")))
     }
 
@@ -370,7 +388,11 @@ impl Transaction {
         self.state.networks.insert(network.id, Arc::new(network));
     }
 
-    fn service_at_version(&self, id: ServiceId, version: u64) -> Result<Arc<Service>, StaleProposal> {
+    pub(super) fn service_at_version(
+        &self,
+        id: ServiceId,
+        version: u64,
+    ) -> Result<Arc<Service>, StaleProposal> {
         let service = self.require_service(id)?;
         if service.meta.version == version {
             Ok(service)
@@ -379,7 +401,7 @@ impl Transaction {
         }
     }
 
-    fn put_service(&mut self, mut service: Service) {
+    pub(super) fn put_service(&mut self, mut service: Service) {
         service.meta.version = self.index;
         service.meta.updated_at = self.proposed_at;
         self.record_event(Object::Service(service.id), EventKind::Updated);

@@ -49,7 +49,8 @@ impl Control {
         spec: &mut ServiceSpec,
     ) -> Result<(), Status> {
         self.require_on(Action::RestartService, &service.spec.name)?;
-        // Older clients drop this field.
+        // Older clients drop these fields.
+        spec.strategy = spec.strategy.or(service.spec.strategy);
         spec.scheduling = spec.scheduling.or(service.spec.scheduling);
         spec.name = qualify(namespace_of(&service.spec.name), &spec.name);
         self.require_on(Action::RestartService, &spec.name)

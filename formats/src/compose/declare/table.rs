@@ -38,8 +38,16 @@ pub(super) fn handled_elsewhere<T>(_: &Cursor<'_>, _: &mut T) {}
 pub(super) fn no_op<T>(_: &Cursor<'_>, _: &mut T) {}
 
 /// The extensions whose misspellings get a warning. `x-api` is too close to common names such as `x-app`.
-const EXTENSIONS: [&str; 7] =
-    ["x-backup", "x-cron", "x-http", "x-on-change", "x-on-node-loss", "x-on-unhealthy", "x-scope"];
+const EXTENSIONS: [&str; 8] = [
+    "x-backup",
+    "x-canary",
+    "x-cron",
+    "x-http",
+    "x-on-change",
+    "x-on-node-loss",
+    "x-on-unhealthy",
+    "x-scope",
+];
 
 /// Reads a mapping using its key tables. Extension keys (`x-`) are skipped.
 pub(super) fn parse_object<T>(from: &Cursor<'_>, tables: &[&[Key<T>]], into: &mut T) {

@@ -8,6 +8,7 @@ mod content;
 mod network;
 mod profile;
 mod service;
+mod strategy;
 mod task;
 
 use super::fields;
@@ -49,6 +50,7 @@ impl AbsentKeys<'_> {
             depends_on: Dependencies::new(),
             optional_dependencies: Default::default(),
             scheduling: None,
+            strategy: None,
             defaults: Default::default(),
             spelling: None,
         }

@@ -1,0 +1,56 @@
+//! What a new spec means for a service's canary and stable revision. Admission checks the decisions that `apply`
+//! carries out.
+
+use super::{CanaryConfig, Service, ServiceSpec, StableRevision, TaskSpec, UpdateState};
+
+impl Service {
+    /// The settings of the canary that runs after an update to `spec`, if one does.
+    pub(crate) fn next_canary(&self, spec: &ServiceSpec, is_rollback: bool) -> Option<CanaryConfig> {
+        let strategy = spec.strategy.unwrap_or_default();
+        let running = self.active_canary().map(|canary| canary.config);
+        let is_reconfigured = strategy.canary != self.spec.strategy.unwrap_or_default().canary;
+        if spec.task == self.spec.task {
+            return running.map(|it| {
+                strategy.once.canary.or(strategy.canary.filter(|_| is_reconfigured)).unwrap_or(it)
+            });
+        }
+        let standing = || {
+            let only_restarts =
+                TaskSpec { force: spec.task.force, ..TaskSpec::clone(&self.spec.task) } == *spec.task;
+            let is_stopped = [&self.spec, spec].iter().any(|it| it.mode.replicas() == Some(0));
+            running.is_some() || !(only_restarts || is_stopped && self.autoscale.is_none())
+        };
+        let inherited = running.filter(|_| !is_reconfigured);
+        let config = strategy.once.canary.or(inherited).or(strategy.canary.filter(|_| standing()))?;
+        let mut stable = self.stable().into_iter().chain([self.next_stable()]);
+        let returns =
+            stable.any(|it| self.earlier_revision(it.revision).is_some_and(|it| it.spec.task == spec.task));
+        (!(is_rollback || returns || strategy.once.skips_canary || self.held)).then_some(config)
+    }
+
+    /// The stable revision of an update that begins now.
+    pub(crate) fn next_stable(&self) -> StableRevision {
+        let is_unproven = self.update_status.as_ref().is_some_and(|status| match status.state {
+            UpdateState::Updating => status.canary.is_none() || self.active_canary().is_some(),
+            state => state == UpdateState::Paused,
+        });
+        let earlier = match is_unproven {
+            true => self.stable().or_else(|| self.last_good_stable()),
+            false => self.stable().filter(|_| self.spec.is_partitioned()),
+        };
+        earlier.unwrap_or(StableRevision { revision: self.revision, spec_version: self.spec_version })
+    }
+
+    /// The spec of the [next stable revision](Self::next_stable).
+    pub(crate) fn next_stable_spec(&self) -> &ServiceSpec {
+        self.earlier_revision(self.next_stable().revision).map_or(&self.spec, |it| &it.spec)
+    }
+
+    fn last_good_stable(&self) -> Option<StableRevision> {
+        let revision = self.last_good_revision()?.number;
+        let since = || self.previous.iter().filter(move |it| it.number >= revision).map(|it| &it.spec.task);
+        let successors = since().skip(1).chain([&self.spec.task]);
+        let changes = since().zip(successors).filter(|(before, after)| before != after).count();
+        Some(StableRevision { revision, spec_version: self.spec_version.saturating_sub(changes as u64) })
+    }
+}

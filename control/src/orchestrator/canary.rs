@@ -1,0 +1,212 @@
+//! Runs canary tasks beside the stable tasks of their slots. Each revision is reconciled on its own, so neither
+//! replaces the other. The decisions that depend on traffic are in [`crate::canary`].
+
+use super::restart::{self, RestartDecision};
+use super::slots::{Slots, may_stay_on_node, preferred_task};
+use super::update::{self, AUTO_ROLLBACK_AUTHOR, exit_reason, format_seconds};
+use crate::ids::TaskId;
+use crate::model::{Canary, CanaryPhase, Desired, Observed, Service, ServiceSpec, Slot, Task, UpdateState};
+use crate::plan::{OccupiedSlots, PlanBuilder, WaitReason, WaitSubject};
+use crate::state::{Change, Rollback, State};
+use crate::time::Timestamp;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the old tasks keep running after a blue/green promotion.
+const STANDBY_TIME: Duration = Duration::from_secs(300);
+
+/// The change that moves a service's canary to another phase.
+pub(crate) fn phase_change(
+    service: &Service,
+    phase: CanaryPhase,
+    message: String,
+    now: Timestamp,
+) -> Option<Change> {
+    let mut status = service.update_status.clone()?;
+    let (was, canary) = (status.state, status.canary.as_mut()?);
+    canary.ready_at.get_or_insert(now);
+    (canary.phase, status.message) = (phase, message);
+    if phase >= CanaryPhase::Inconclusive {
+        status.since = now;
+    }
+    if phase == CanaryPhase::Standby {
+        (status.state, status.completed_at) = (UpdateState::Completed, Some(now));
+    }
+    Some(Change::SetUpdateStatus { service: service.id, spec_version: service.spec_version, was, status })
+}
+
+/// The change that promotes a service's canary.
+pub(crate) fn promotion(service: &Service, now: Timestamp) -> Option<Change> {
+    let (phase, next) = match service.active_canary()?.config.blue_green {
+        true => {
+            (CanaryPhase::Standby, format!("the old tasks stand by for {}", format_seconds(STANDBY_TIME)))
+        }
+        false => (CanaryPhase::Promoted, "update in progress".into()),
+    };
+    phase_change(service, phase, format!("canary promoted; {next}"), now)
+}
+
+/// The change that returns to the stable revision. It keeps the endpoint, so it needs no address or port and cannot
+/// fail, and it keeps a replica count that was set during the canary.
+pub(crate) fn rollback(service: &Service, reason: &str, failed_task: Option<TaskId>) -> Option<Change> {
+    let stable = service.stable_revision()?;
+    let mut spec = ServiceSpec { endpoint: service.spec.endpoint.clone(), ..stable.spec.clone() };
+    let first = service.earlier_revision(stable.number + 1);
+    if service.revision > stable.number + 1 && first.is_none_or(|it| it.spec.mode != service.spec.mode) {
+        spec.mode = service.spec.mode.clone();
+    }
+    Some(Change::UpdateService {
+        service: service.id,
+        version: service.meta.version,
+        spec: Box::new(spec),
+        endpoint: service.endpoint.clone(),
+        author: AUTO_ROLLBACK_AUTHOR.into(),
+        rollback: Some(Rollback {
+            message: format!("canary rolled back: {reason}"),
+            failed_task,
+            automatic: true,
+        }),
+    })
+}
+
+/// The number of canary tasks that serve, and the number that should.
+pub(crate) fn ready_count(state: &State, service: &Service, canary: Canary) -> (usize, usize) {
+    let serves = |task: &&Arc<Task>| {
+        task.spec_version == service.spec_version
+            && task.is_wanted()
+            && task.is_serving()
+            && !state.is_lost(task)
+    };
+    let slots = super::desired_task_count(state, service) as usize;
+    (state.tasks_of(service.id).filter(serves).count(), canary.config.task_count(slots))
+}
+
+/// Reconciles a service with a traffic split. Returns whether it has changed the service itself.
+pub(super) fn reconcile(builder: &mut PlanBuilder, service: &Service) -> bool {
+    let (Some(canary), Some(stable)) = (service.canary(), service.at_stable_revision()) else { return false };
+    let slots = builder.slots(service.id);
+    if let Some(change) = next_phase(builder, service, canary, &slots) {
+        builder.propose(change);
+        return true;
+    }
+    let is_canary = |task: &Arc<Task>| task.spec_version == service.spec_version;
+    let mut ranked: Vec<_> = slots.iter().collect();
+    ranked.sort_by_key(|(_, tasks)| {
+        !tasks.iter().any(|task| is_canary(task) && task.is_live() && task.is_wanted())
+    });
+    for (rank, (slot, tasks)) in ranked.into_iter().enumerate() {
+        let (new, old): (Vec<_>, Vec<_>) = tasks.iter().cloned().partition(is_canary);
+        if canary.phase == CanaryPhase::Standby {
+            stop_where(builder, &old, |state, task| {
+                !task.is_serving() || must_be_replaced(state, service, task)
+            });
+        } else {
+            keep_one_task(builder, &stable, *slot, &old);
+        }
+        if rank < canary.config.task_count(slots.len()) {
+            keep_one_task(builder, service, *slot, &new);
+        } else {
+            stop_where(builder, &new, |_, _| true);
+        }
+    }
+    false
+}
+
+/// The phase change or rollback that the canary's tasks and the time call for.
+fn next_phase(builder: &mut PlanBuilder, service: &Service, canary: Canary, slots: &Slots) -> Option<Change> {
+    let (since, now) = (service.update_status.as_ref()?.since, builder.now);
+    if canary.phase == CanaryPhase::Standby {
+        if now < since.after(STANDBY_TIME) {
+            builder.wake_at(since.after(STANDBY_TIME));
+            return None;
+        }
+        return phase_change(service, CanaryPhase::Promoted, "update completed".into(), now);
+    }
+    let tasks =
+        || slots.values().flatten().filter(|it| it.spec_version == service.spec_version && it.is_wanted());
+    if let Some(task) = tasks().find(|task| has_failed(task)) {
+        let why = if task.is_kept_unhealthy() { task.status_text() } else { exit_reason(task) };
+        return rollback(
+            service,
+            &format!("task {} ({}) failed: {why}", task.name(), task.id),
+            Some(task.id),
+        );
+    }
+    if canary.phase != CanaryPhase::Starting {
+        return None;
+    }
+    let (ready, wanted) = ready_count(builder.state(), service, canary);
+    if ready >= wanted {
+        let next = match canary.config.duration {
+            Duration::ZERO => "waits for promotion".into(),
+            duration => format!("is promoted if it passes for {}", format_seconds(duration)),
+        };
+        let message = format!("canary at {}% is ready, and {next}", canary.config.weight);
+        return phase_change(service, CanaryPhase::Analyzing, message, now);
+    }
+    let deadline = Some(service.spec.update.progress_deadline).filter(|it| !it.is_zero())?;
+    let due = tasks().filter_map(|task| task.status.running_at).fold(since, Ord::max).after(deadline);
+    if now < due {
+        builder.defer_until(WaitSubject::Service(service.id), due, WaitReason::Deadline);
+        return None;
+    }
+    let waiting = tasks().find(|task| !task.is_serving());
+    let detail = waiting.map(|task| format!("; task {} waits: {}", task.name(), task.status_text()));
+    let reason =
+        format!("it was not ready within {}{}", format_seconds(deadline), detail.unwrap_or_default());
+    rollback(service, &reason, waiting.map(|task| task.id))
+}
+
+fn has_failed(task: &Task) -> bool {
+    matches!(task.observed, Observed::Failed | Observed::Rejected | Observed::Completed)
+        || task.is_kept_unhealthy()
+        || task.container_restarts() > 0
+}
+
+fn must_be_replaced(state: &State, service: &Service, task: &Task) -> bool {
+    state.is_lost(task) || update::must_leave_node(state, service, task) || !may_stay_on_node(state, task)
+}
+
+/// Keeps one of `tasks`, which are one revision's tasks in a slot. A task on a drained node runs until its
+/// replacement serves.
+fn keep_one_task(builder: &mut PlanBuilder, revision: &Service, slot: Slot, tasks: &[Arc<Task>]) {
+    let state = builder.state();
+    let wanted = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
+    let staying: Vec<_> = wanted().filter(|task| !must_be_replaced(state, revision, task)).cloned().collect();
+    let (kept, is_reserved) = (preferred_task(&staying), wanted().any(|task| state.keeps_slot(task)));
+    stop_where(builder, tasks, |state, task| match kept {
+        Some(kept) if kept.id == task.id => false,
+        Some(kept) if kept.is_serving() || !must_be_replaced(state, revision, task) => true,
+        _ => !(state.is_lost(task) || task.is_serving() && may_stay_on_node(state, task)),
+    });
+    let subject = WaitSubject::Slot(revision.id, slot);
+    match kept {
+        Some(task) if task.desired != Desired::Ready => {}
+        Some(task) if task.start_at > builder.now => {
+            builder.defer_until(subject, task.start_at, WaitReason::Restart)
+        }
+        Some(task) => builder.set_desired_state(task.id, Desired::Running),
+        None if is_reserved => {}
+        None => match restart::decide_restart(revision, tasks, builder.now) {
+            RestartDecision::Never => {}
+            RestartDecision::Wait(until) => builder.defer_until(subject, until, WaitReason::Restart),
+            RestartDecision::At(start) => {
+                builder.create_task(revision, slot, start, &OccupiedSlots::new());
+                if start.not_before > builder.now {
+                    builder.defer_until(subject, start.not_before, WaitReason::Restart);
+                }
+                for ended in tasks.iter().filter(|task| !task.is_live() && task.is_wanted()) {
+                    builder.set_desired_state(ended.id, Desired::Shutdown);
+                }
+            }
+        },
+    }
+}
+
+fn stop_where(builder: &mut PlanBuilder, tasks: &[Arc<Task>], must_stop: impl Fn(&State, &Task) -> bool) {
+    for task in tasks.iter().filter(|task| task.is_live() && task.is_wanted()) {
+        if must_stop(builder.state(), task) {
+            builder.set_desired_state(task.id, Desired::Shutdown);
+        }
+    }
+}

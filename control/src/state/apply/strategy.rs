@@ -1,0 +1,51 @@
+//! The effects of an update on a service's canary and stable revision.
+
+use super::Transaction;
+use crate::model::{Canary, CanaryConfig, CanaryPhase, Desired, Service, Task, UpdateState};
+use crate::state::StaleProposal;
+use std::collections::BTreeSet;
+
+impl Transaction {
+    /// Completes the status of `new`, which replaces `old` and has a canary with these settings.
+    pub(super) fn update_strategy(&self, old: &Service, new: &mut Service, config: Option<CanaryConfig>) {
+        let Some(status) = &mut new.update_status else { return };
+        let is_replaced = new.spec_version != old.spec_version;
+        if is_replaced && (config.is_some() || new.spec.ordering().is_some()) {
+            status.stable = Some(old.next_stable());
+        }
+        let first_updated = |spec: &crate::model::ServiceSpec| spec.ordering().map(|it| it.update_from_slot);
+        if let Some(config) = config.filter(|it| status.canary.is_none_or(|canary| canary.config != *it)) {
+            let sequence = status.canary.map_or(0, |canary| canary.sequence + 1);
+            status.canary = Some(Canary { config, phase: CanaryPhase::Starting, ready_at: None, sequence });
+            (status.since, status.message) =
+                (self.proposed_at, format!("canary at {}% is starting", config.weight));
+        } else if first_updated(&new.spec) < first_updated(&old.spec)
+            && status.stable.is_some()
+            && status.state.is_complete()
+        {
+            (status.state, status.message) = (UpdateState::Updating, "update in progress".into());
+            (status.since, status.completed_at) = (self.proposed_at, None);
+            (status.failed_task, status.automatic) = (None, false);
+        }
+    }
+
+    /// Stops the side of a traffic split that a new task spec discards. In a later entry, those tasks would get an
+    /// unweighted share of the traffic until then.
+    pub(super) fn stop_discarded_tasks(&mut self, old: &Service, new: &Service) -> Result<(), StaleProposal> {
+        if old.traffic_split().is_none() || new.spec_version == old.spec_version {
+            return Ok(());
+        }
+        let is_canary = |task: &Task| task.spec_version == old.spec_version;
+        let returns = old.stable_revision().is_some_and(|it| it.spec.task == new.spec.task);
+        let is_promoted = old.active_canary().is_none();
+        let discards_canary = !is_promoted || returns;
+        let wanted = self.state.tasks_of(old.id).filter(|task| task.is_wanted());
+        let (mut discarded, kept): (Vec<_>, Vec<_>) =
+            wanted.cloned().partition(|it| is_canary(it) == discards_canary);
+        // A promoted task without a standby is replaced as in any rollback.
+        let served: BTreeSet<_> =
+            kept.iter().filter(|task| task.is_serving()).map(|task| task.slot).collect();
+        discarded.retain(|task| !(is_promoted && returns) || served.contains(&task.slot));
+        discarded.iter().try_for_each(|task| self.set_desired(task.id, Desired::Shutdown))
+    }
+}
