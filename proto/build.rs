@@ -6,7 +6,7 @@ mod names;
 
 use std::fmt::Write;
 
-const FILES: [&str; 22] = [
+const FILES: &[&str] = &[
     "rswarm/v1/accounts.proto",
     "rswarm/v1/api.proto",
     "rswarm/v1/audit.proto",
@@ -17,16 +17,23 @@ const FILES: [&str; 22] = [
     "rswarm/v1/builds.proto",
     "rswarm/v1/cluster.proto",
     "rswarm/v1/containers.proto",
+    "rswarm/v1/canary.proto",
+    "rswarm/v1/strategy.proto",
     "rswarm/v1/cron.proto",
     "rswarm/v1/identity.proto",
     "rswarm/v1/insight.proto",
+    "rswarm/v1/load.proto",
     "rswarm/v1/namespaces.proto",
+    "rswarm/v1/autoscale.proto",
     "rswarm/v1/network_shares.proto",
     "rswarm/v1/schedules.proto",
+    "rswarm/v1/sync.proto",
+    "rswarm/v1/sync_store.proto",
     "rswarm/v1/tasks.proto",
     "rswarm/v1/types.proto",
     "rswarm/v1/uploads.proto",
     "rswarm/v1/volumes.proto",
+    "rswarm/v1/webhooks.proto",
     "rswarm/v1/store.proto",
     "peers/etcd.proto",
 ];
@@ -55,7 +62,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         // These messages can contain secrets, so they get no derived `Debug`.
         .skip_debug(["rswarm.v1.Payload", "rswarm.v1.PayloadChunk", "rswarm.v1.AddPayloadRequest"])
-        .skip_debug(["rswarm.v1.BackupSource", "rswarm.v1.BackupDestination"])
+        .skip_debug([
+            "rswarm.v1.SyncSecrets",
+            "rswarm.v1.BackupSource",
+            "rswarm.v1.BackupDestination",
+            "rswarm.v1.WebhookCall",
+        ])
         .skip_debug([
             "rswarm.v1.IssuedToken",
             "rswarm.v1.LogInRequest",

@@ -3,7 +3,7 @@
 
 use crate::assignment::{RouteFiles, gateway_settings, has_strict_env};
 use crate::diff::before_and_after;
-use crate::http::has_gateway;
+use crate::http::{has_gateway, webhooks};
 use crate::ids::{NodeId, ServiceId};
 use crate::model::{ContentKind, Health, Mode, Node, Observed, Role, Task};
 use crate::state::{Owner, State};
@@ -76,7 +76,10 @@ pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
             (Some(old), Some(new))
                 if old.spec.depends_on.keys().eq(new.spec.depends_on.keys())
                     && old.declaration == new.declaration
-                    && (old.spec.mode == new.spec.mode || new.spec.task.mounts().next().is_none()) => {}
+                    && old.autoscale.is_some() == new.autoscale.is_some()
+                    && ((old.effective_mode(), old.peak_mode())
+                        == (new.effective_mode(), new.peak_mode())
+                        || new.spec.task.mounts().next().is_none()) => {}
             (Some(old), _) => nodes.extend(after.tasks_of(old.id).filter_map(|task| task.node)),
             (None, _) => {}
         }
@@ -105,6 +108,7 @@ pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
         return AffectedNodes::All;
     }
     if gateway_settings(before) != gateway_settings(after)
+        || webhooks::differ(before, after)
         || has_strict_env(before) != has_strict_env(after)
         || (!before.shares_contents_with(after) || !before.http_references().eq(after.http_references()))
             && RouteFiles::from_state(before) != RouteFiles::from_state(after)
@@ -160,7 +164,7 @@ fn is_complete(state: &State, service: ServiceId) -> bool {
         }
         slots.insert(task.slot);
     }
-    match existing.spec.mode {
+    match existing.effective_mode() {
         Mode::Replicated { replicas } => slots.len() >= replicas as usize,
         Mode::Global | Mode::ReplicatedJob { .. } | Mode::GlobalJob { .. } => true,
     }

@@ -5,7 +5,7 @@ mod volumes;
 
 pub use volumes::TaskStorage;
 
-use crate::http::has_gateway;
+use crate::http::{has_gateway, webhooks};
 use crate::ids::{NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 use crate::images;
 use crate::model::{
@@ -39,9 +39,11 @@ pub struct Assignment {
     pub strict_env: bool,
     /// The volumes that the node has, receives, or is asked to mount, by name.
     pub volumes: BTreeMap<String, AssignedVolume>,
+    /// The autoscaled services with live tasks on the node, which reports their CPU usage.
+    pub autoscaled: BTreeSet<ServiceId>,
 }
 
-/// The secrets and configs that routes use, by name.
+/// What gateways need besides the directory: the secrets and configs that routes use, by name, and the webhooks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RouteFiles {
     /// The htpasswd files.
@@ -50,6 +52,8 @@ pub struct RouteFiles {
     pub maintenance_pages: BTreeMap<String, PayloadId>,
     /// The certificates that users have added.
     pub own_certificates: BTreeSet<PayloadId>,
+    /// The hosts of webhooks, by the name of their sync.
+    pub webhooks: BTreeMap<String, String>,
 }
 
 impl RouteFiles {
@@ -59,6 +63,7 @@ impl RouteFiles {
         let own = certificates.filter(|it| !it.labels.contains_key(crate::model::ACME_LABEL));
         let mut files = Self {
             own_certificates: own.map(|it| it.current_version().1.payload).collect(),
+            webhooks: webhooks::hosts(state).map(|(sync, host)| (sync.into(), host.into())).collect(),
             ..Self::default()
         };
         for reference in state.http_references() {
@@ -103,6 +108,8 @@ pub struct AssignedTask {
     pub resource_claims: ResourceClaims,
     /// The credentials with which the task's image is pulled.
     pub registry_credential: Option<PayloadId>,
+    /// The credentials for the images of the containers after the first, by container name.
+    pub other_credentials: BTreeMap<String, PayloadId>,
     /// The names of the services that the task's service depends on, for the order of a [shutdown](crate::shutdown).
     pub depends_on: Vec<String>,
     pub storage: TaskStorage,
@@ -121,6 +128,30 @@ impl AssignedTask {
         format!("{}.{}", self.service_name, self.slot)
     }
 
+    /// The task as one of its containers sees it: with only that container, its resources and its credentials, and
+    /// with the settings that all containers take from the first.
+    pub fn for_container(&self, index: usize) -> std::borrow::Cow<'_, Self> {
+        let mut view = std::borrow::Cow::Borrowed(self);
+        let ([first, _, ..], Some(own)) = (&self.spec.containers[..], self.spec.containers.get(index)) else {
+            return view;
+        };
+        let (task, mut own) = (view.to_mut(), own.clone());
+        let spec = Arc::make_mut(&mut task.spec);
+        if index > 0 {
+            task.registry_credential = self.other_credentials.get(&own.name).copied();
+            task.resource_claims.clear();
+            spec.resources.generic.clear();
+            (spec.resources.limits, spec.resources.reservations) = self.spec.container_resources(index);
+            own.hostname.clone_from(&first.hostname);
+            own.options.domainname.clone_from(&first.options.domainname);
+            own.options.dns.clone_from(&first.options.dns);
+            own.options.hosts.extend(first.options.hosts.iter().cloned());
+            own.options.shm_bytes = first.options.shm_bytes;
+        }
+        spec.containers = vec![own];
+        view
+    }
+
     fn from_task(state: &State, task: &Task, credential: Option<PayloadId>) -> Self {
         Self {
             id: task.id,
@@ -135,6 +166,7 @@ impl AssignedTask {
             addresses: task.addresses.clone(),
             resource_claims: task.claims.clone(),
             registry_credential: credential,
+            other_credentials: other_credentials(state, task),
             depends_on: dependency_names(state, task).cloned().collect(),
             storage: TaskStorage::from_task(state, task),
         }
@@ -168,6 +200,7 @@ impl AssignedTask {
             && (spec, service_name) == (&task.spec, &task.service_name)
             && (addresses, claims) == (&task.addresses, &task.claims)
             && *credential == its_credential
+            && self.other_credentials == other_credentials(state, task)
             && self.depends_on.iter().eq(dependency_names(state, task))
             && self.storage == TaskStorage::from_task(state, task)
     }
@@ -213,6 +246,8 @@ pub struct AssignmentDelta {
     pub strict_env: Option<bool>,
     pub volumes: Vec<AssignedVolume>,
     pub removed_volumes: Vec<String>,
+    pub autoscaled: Vec<ServiceId>,
+    pub removed_autoscaled: Vec<ServiceId>,
 }
 
 /// The assignment of `node`.
@@ -235,7 +270,12 @@ impl Assignment {
 
         let credentials = registry_credentials(state);
         let needed = |task: &&Arc<Task>| {
-            task.spec.payload_ids().chain(pull_credential(&credentials, task)).collect::<Vec<_>>()
+            let others = other_credentials(state, task).into_values();
+            task.spec
+                .payload_ids()
+                .chain(pull_credential(&credentials, task))
+                .chain(others)
+                .collect::<Vec<_>>()
         };
         let certificates = gateway_certificates(state, node);
         let serves_http = state.node(node).is_some_and(|node| has_gateway(node));
@@ -252,6 +292,9 @@ impl Assignment {
             .chain(route_files.payload_ids())
             .chain(of_moves)
             .collect();
+        let services = tasks.iter().filter(|task| task.is_live()).map(|task| task.service);
+        let autoscaled: BTreeSet<ServiceId> =
+            services.filter(|id| state.service(*id).is_some_and(|it| it.autoscale.is_some())).collect();
 
         let is_changed = |task: &&&Arc<Task>| {
             !self.tasks.get(&task.id).is_some_and(|existing| {
@@ -277,6 +320,8 @@ impl Assignment {
             route_files: Some(route_files).filter(|files| *files != self.route_files),
             gateway: gateway_settings(state).filter(|settings| **settings != self.gateway).cloned(),
             strict_env: Some(has_strict_env(state)).filter(|is_strict| *is_strict != self.strict_env),
+            autoscaled: autoscaled.difference(&self.autoscaled).copied().collect(),
+            removed_autoscaled: self.autoscaled.difference(&autoscaled).copied().collect(),
             removed_volumes: self
                 .volumes
                 .keys()
@@ -308,6 +353,10 @@ impl Assignment {
             self.certificate_ids.remove(&id);
         }
         self.certificate_ids.extend(difference.certificates);
+        for id in difference.removed_autoscaled {
+            self.autoscaled.remove(&id);
+        }
+        self.autoscaled.extend(difference.autoscaled);
         self.strict_env = difference.strict_env.unwrap_or(self.strict_env);
         if let Some(files) = difference.route_files {
             self.route_files = files;
@@ -361,6 +410,17 @@ fn pull_credential(credentials: &BTreeMap<&str, PayloadId>, task: &Task) -> Opti
     }
     let image = &task.spec.containers.first()?.image;
     credentials.get(sibling(&task.service_name, images::registry_host(image)).as_str()).copied()
+}
+
+/// Like [`pull_credential`], for the containers after the first.
+fn other_credentials(state: &State, task: &Task) -> BTreeMap<String, PayloadId> {
+    let others = task.spec.containers.iter().skip(1).filter(|_| task.is_live());
+    let found = others.filter_map(|container| {
+        let name = sibling(&task.service_name, images::registry_host(&container.image));
+        let credential = state.content_by_name(ContentKind::Credential, &name)?;
+        Some((container.name.clone(), credential.current_version().1.payload))
+    });
+    found.collect()
 }
 
 impl AssignmentDelta {

@@ -117,6 +117,14 @@ impl Connector {
         }
     }
 
+    /// Sends the daemon a request on a new connection.
+    pub(crate) async fn call_daemon(&self, request: &impl serde::Serialize) -> io::Result<UnixStream> {
+        let Self::Daemon(daemon) = self else { return Err(io::ErrorKind::NotConnected.into()) };
+        let mut stream = UnixStream::connect(&daemon.socket).await?;
+        send_request(&mut stream, request).await?;
+        Ok(stream)
+    }
+
     /// Tracks the networks of a new table. Returns the networks whose existing connections are dead.
     pub(crate) fn update_networks(&self, table: &Table) -> BTreeSet<u32> {
         match self {

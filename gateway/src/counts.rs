@@ -51,10 +51,7 @@ impl Counters {
             }
         };
         one(&self.status_classes, usize::from(status.as_u16() / 100).saturating_sub(1));
-        one(
-            &self.latencies,
-            LATENCIES_MS.partition_point(|bound| Duration::from_millis((*bound).into()) < latency),
-        );
+        one(&self.latencies, bucket(latency));
         let latency = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         self.latency_us.fetch_add(latency, Ordering::Relaxed);
     }
@@ -74,6 +71,11 @@ impl Counters {
             aborted: load(&self.aborted),
         }
     }
+}
+
+/// The index of a latency's bucket.
+pub(crate) fn bucket(latency: Duration) -> usize {
+    LATENCIES_MS.partition_point(|bound| Duration::from_millis((*bound).into()) < latency)
 }
 
 /// The counters of all services and versions.

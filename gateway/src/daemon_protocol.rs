@@ -1,10 +1,12 @@
-//! The protocol with which a gateway requests task connections from its daemon. Responses carry sockets.
+//! The protocol with which a gateway requests task connections from its daemon, wakes services and delivers webhooks.
+//! Responses can carry sockets.
 
 use crate::table::Task;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use serde::{Deserialize, Serialize};
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use tokio::io::{AsyncWriteExt as _, Interest};
 use tokio::net::UnixStream;
@@ -17,6 +19,8 @@ pub const REACHED: u8 = 1;
 pub const REFUSED: u8 = 0;
 /// Response: the daemon currently has no route to the task.
 pub const UNREACHABLE: u8 = 2;
+/// The maximum size of the body of a webhook request.
+pub const WEBHOOK_BYTES_MAX: usize = 3 << 20;
 
 /// The request for a connection: one line of JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,14 +40,41 @@ pub struct SocketsRequest {
     pub sockets: usize,
 }
 
+/// The request to start an idle service, or to keep it running. It has no response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WakeRequest {
+    /// The service's ID.
+    pub service: u64,
+    /// The client that needs it.
+    pub client: IpAddr,
+}
+
+/// The request to deliver a webhook call. The daemon responds with [`REACHED`], reads the body, and sends an HTTP
+/// status in two bytes. There is no `Debug`, because the token is a secret.
+#[derive(Serialize, Deserialize)]
+pub struct WebhookRequest {
+    /// The name of the sync.
+    pub sync: String,
+    /// The header `X-Hub-Signature-256`.
+    pub signature: String,
+    /// The header `X-Gitlab-Token`.
+    pub token: String,
+    /// The size of the body.
+    pub body_bytes: usize,
+}
+
 /// A request to the daemon.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Deserialize)]
 #[serde(untagged)]
 pub enum Request {
     /// Requests a connection to a task.
     Call(ConnectRequest),
     /// Requests unconnected sockets for the socket pool.
     Supply(SocketsRequest),
+    /// Wakes a service.
+    Wake(WakeRequest),
+    /// Delivers a webhook call.
+    Webhook(WebhookRequest),
 }
 
 /// Sends a request.

@@ -72,6 +72,9 @@ impl Gateway {
         }
         let upgrade = Upgrade::take(&mut request);
         let (mut request, upload) = self.with_client_body(client, request);
+        if let Some(webhook) = view.webhooks.iter().find(|it| it.path == path && it.host == host) {
+            return Box::pin(self.deliver_webhook(webhook, request)).await;
+        }
         let target = request.uri().path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/"));
         let arrival = ConnectionInfo { peer: client.address.ip(), port: client.port, is_tls: client.is_tls };
         let origin = Origin::new(arrival, &authority, request.headers(), &view.settings);

@@ -3,16 +3,16 @@
 
 use crate::body::{Body, BodyError, GuardedBody, empty, error};
 use crate::dispatch::Client;
-use crate::forward::{self, Failure, TaskResponse};
+use crate::forward::{self, Delivery, Failure, TaskResponse};
 use crate::gateway::Gateway;
 use crate::limits::InFlight;
 use crate::middleware::ResponseStep;
 use crate::origin::Origin;
 use crate::upgrade::Upgrade;
 use crate::upload::{Upload, UploadError};
-use crate::view::{RoutingView, Service, Task};
+use crate::view::{RoutingView, Service};
 use crate::{headers, tunnel};
-use http::header::{CONTENT_LENGTH, EXPECT, HeaderValue, TRANSFER_ENCODING, UPGRADE};
+use http::header::{CONTENT_LENGTH, EXPECT, HeaderValue, RETRY_AFTER, TRANSFER_ENCODING, UPGRADE};
 use http::uri::PathAndQuery;
 use http::{Request, Response, StatusCode, Version};
 use http_body_util::BodyExt as _;
@@ -74,7 +74,15 @@ impl<'a> Exchange<'a> {
         }
         let token = route.cookie.as_ref().and_then(|name| headers::cookie(request.headers(), name));
         let preferred = token.as_ref().and_then(|token| self.service.with_token(token));
-        let sent = self.send(route, preferred, request).await;
+        let mut delivery = Delivery {
+            request: Some(request),
+            upload: self.upload.clone(),
+            client: self.origin.client,
+            target: route.target,
+            route: Some(route),
+            preferred,
+        };
+        let sent = self.gateway.forward(self.service, &mut delivery).await;
         let TaskResponse { mut response, task, load } =
             sent.map_err(|failure| self.error_response(failure))?;
         let guard = (load, std::mem::take(&mut self.in_flight));
@@ -136,27 +144,6 @@ impl<'a> Exchange<'a> {
         Ok(request)
     }
 
-    async fn send(
-        &mut self,
-        route: &Route,
-        preferred: Option<&Task>,
-        request: Request<Body>,
-    ) -> Result<TaskResponse, Failure> {
-        let forwarded = self.gateway.forward(self.service, route.target, preferred, request);
-        let Some(timeout) = route.timeouts.response else { return forwarded.await };
-        let upload = self.upload.clone();
-        let expired = async move {
-            if let Some(upload) = upload {
-                upload.body_finished.cancelled().await;
-            }
-            tokio::time::sleep(timeout).await;
-        };
-        tokio::select! {
-            result = forwarded => result,
-            () = expired => Err(Failure::Timeout),
-        }
-    }
-
     /// The error response when no task has responded. It is a client error if the request body failed.
     fn error_response(&self, failure: Failure) -> EarlyResponse {
         Box::new(match (self.upload.as_ref().and_then(|upload| upload.error()), failure) {
@@ -168,6 +155,11 @@ impl<'a> Exchange<'a> {
                 response
             }
             (None, Failure::NoTask) => error(StatusCode::SERVICE_UNAVAILABLE, "no server is available"),
+            (None, Failure::NotAwake) => {
+                let mut response = error(StatusCode::SERVICE_UNAVAILABLE, "the server is starting");
+                response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("5"));
+                response
+            }
             (None, Failure::NoResponse) => error(StatusCode::BAD_GATEWAY, "the server closed the connection"),
             (None, Failure::InvalidResponse) => {
                 error(StatusCode::BAD_GATEWAY, "the server sent an invalid response")

@@ -1,15 +1,20 @@
 //! Forwards a request to a task of its service. A request is retried only if it is idempotent or never reached a task.
 
 use crate::body::{Body, empty};
+use crate::canary::{Attempt, Outcome};
 use crate::connector::{UpstreamTarget, is_unreachable};
 use crate::gateway::Gateway;
+use crate::meter::OpenRequest;
+use crate::upload::Upload;
 use crate::view::{LoadGuard, Service, Task};
 use http::header::{HOST, HeaderValue};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Method, Request, Response, Uri, Version};
 use hyper::body::{Body as _, Incoming};
-use rswarm_routes::{Protocol, Target};
+use rswarm_routes::{Protocol, Route, Target};
 use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -24,11 +29,24 @@ const CONNECT_TIMEOUT: [Duration; 2] = [Duration::from_secs(1), Duration::from_s
 /// The delay before a retry, once all tasks have been tried and the last one was unreachable.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
+/// A request on its way to a service.
+pub(crate) struct Delivery<'a> {
+    /// The request, for as long as it can be sent.
+    pub(crate) request: Option<Request<Body>>,
+    pub(crate) upload: Option<Arc<Upload>>,
+    pub(crate) client: IpAddr,
+    pub(crate) target: Target,
+    /// The route; `None` for forward authentication.
+    pub(crate) route: Option<&'a Route>,
+    /// The task to try first.
+    pub(crate) preferred: Option<&'a Task>,
+}
+
 /// A response, and the task that sent it.
 pub(crate) struct TaskResponse {
     pub(crate) response: Response<Incoming>,
     pub(crate) task: Task,
-    pub(crate) load: LoadGuard,
+    pub(crate) load: (LoadGuard, Option<OpenRequest>),
 }
 
 /// Why no task responded.
@@ -42,19 +60,77 @@ pub(crate) enum Failure {
     InvalidResponse,
     /// A task took too long.
     Timeout,
+    /// An idle service did not start in time, or too many requests are waiting.
+    NotAwake,
 }
 
 impl Gateway {
-    /// Sends a request to a task of the service, trying the `preferred` task first. The request counts toward the
-    /// task's load until the result is dropped.
+    /// Sends a request to a task of the service, waking the service if necessary. The request counts toward the load
+    /// until the result is dropped.
     pub(crate) async fn forward(
         &self,
         service: &Service,
-        target: Target,
-        mut preferred: Option<&Task>,
-        mut request: Request<Body>,
+        delivery: &mut Delivery<'_>,
     ) -> Result<TaskResponse, Failure> {
-        let is_retryable = request.body().is_end_stream() && is_idempotent(request.method());
+        let open = service.demand.as_ref().map(|meter| meter.begin(delivery.client));
+        // The leader must not stop the service because of a report that this request has made obsolete.
+        if service.wake_timeout.is_some() && open.as_ref().is_some_and(|open| open.ends_idleness) {
+            self.queues.request_wake(service.id, delivery.client);
+        }
+        let mut result = self.forward_with_timeout(service, delivery).await;
+        if let Some(limit) = service.wake_timeout.filter(|_| matches!(result, Err(Failure::NoTask))) {
+            result = Box::pin(self.forward_when_awake(service, limit, delivery)).await;
+        }
+        if let Some(open) = &open
+            && !result.as_ref().is_ok_and(|it| !it.response.status().is_server_error())
+            && delivery.upload.as_ref().is_none_or(|upload| upload.error().is_none())
+        {
+            open.record_error();
+        }
+        if let Ok(response) = &mut result {
+            response.load.1 = open;
+        }
+        result
+    }
+
+    /// Tries the current tasks within the route's response timeout. After [`Failure::NoTask`], the request can still be
+    /// sent.
+    pub(crate) async fn forward_with_timeout(
+        &self,
+        service: &Service,
+        delivery: &mut Delivery<'_>,
+    ) -> Result<TaskResponse, Failure> {
+        let mut attempt = None;
+        let Some(timeout) = delivery.route.and_then(|route| route.timeouts.response) else {
+            return self.try_tasks(service, delivery, &mut attempt).await;
+        };
+        let upload = delivery.upload.clone();
+        let expired = async move {
+            if let Some(upload) = upload {
+                upload.body_finished.cancelled().await;
+            }
+            sleep(timeout).await;
+        };
+        let result = tokio::select! {
+            result = self.try_tasks(service, delivery, &mut attempt) => result,
+            () = expired => Err(Failure::Timeout),
+        };
+        finish_attempt(&mut attempt, Outcome::Failed);
+        result
+    }
+
+    /// The retry loop. During a canary, `attempt` holds the attempt in progress.
+    async fn try_tasks(
+        &self,
+        service: &Service,
+        delivery: &mut Delivery<'_>,
+        attempt: &mut Option<Attempt>,
+    ) -> Result<TaskResponse, Failure> {
+        let (target, mut preferred) = (delivery.target, delivery.preferred.take());
+        let is_retryable = delivery
+            .request
+            .as_ref()
+            .is_some_and(|it| it.body().is_end_stream() && is_idempotent(it.method()));
         let (mut tried, mut failures, mut unreachable_since) = (Vec::new(), 0, None);
         let (mut connect_timeout, mut last) = (CONNECT_TIMEOUT[0], Failure::NoTask);
         self.credit_retry_budget();
@@ -73,6 +149,7 @@ impl Gateway {
                     continue;
                 }
             }
+            *attempt = service.canary.as_ref().map(|meter| meter.begin(task, delivery.upload.clone()));
             let upstream = UpstreamTarget::new(task.endpoint, target);
             let time_limit = if untried.is_some() { CONNECT_TIMEOUT[0] } else { connect_timeout };
             let connection = match self
@@ -83,6 +160,7 @@ impl Gateway {
                 Ok(connection) => connection,
                 Err(error) => {
                     tracing::debug!(service = service.name, address = %task.endpoint.address, %error, "cannot connect to task");
+                    finish_attempt(attempt, Outcome::of_connect_error(task, &error));
                     let limit;
                     (last, limit) = match error.kind() {
                         io::ErrorKind::TimedOut => (Failure::Timeout, TIMEOUT_RETRY_PERIOD),
@@ -103,23 +181,41 @@ impl Gateway {
                     continue;
                 }
             };
-            let load = task.begin();
+            let load = (task.begin(), None);
+            let request = delivery.request.take().ok_or(Failure::NoResponse)?;
             let spare = is_retryable.then(|| clone_without_body(&request));
             let mut error = match connection.send(request).await {
-                Ok(response) => return Ok(TaskResponse { response, task: task.clone(), load }),
+                Ok(response) => {
+                    finish_attempt(attempt, Outcome::Response(response.status()));
+                    return Ok(TaskResponse { response, task: task.clone(), load });
+                }
                 Err(error) => error,
             };
             tracing::debug!(service = service.name, address = %task.endpoint.address, error = %error.error(), "no response from task");
+            finish_attempt(attempt, Outcome::Failed);
             if error.error().is_parse() {
                 return Err(Failure::InvalidResponse);
             }
             (failures, last) = (failures + 1, Failure::NoResponse);
-            request = match error.take_message() {
-                Some(unsent) => unsent,
-                None => spare.filter(|_| self.try_withdraw_retry()).ok_or(Failure::NoResponse)?,
+            // A service that has just scaled to zero is not overloaded, so its retries are free.
+            let is_idle = || {
+                service.wake_timeout.is_some()
+                    && self.view().service_named(&service.name).is_some_and(|it| it.tasks.is_empty())
             };
+            delivery.request = Some(match error.take_message() {
+                Some(unsent) => unsent,
+                None => {
+                    spare.filter(|_| is_idle() || self.try_withdraw_retry()).ok_or(Failure::NoResponse)?
+                }
+            });
         }
         Err(last)
+    }
+}
+
+fn finish_attempt(attempt: &mut Option<Attempt>, outcome: Outcome) {
+    if let Some(attempt) = attempt.take() {
+        attempt.finish(outcome);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::body::{empty, error};
 use crate::exchange::{EarlyResponse, Exchange, forward_response};
-use crate::forward::{self, TaskResponse};
+use crate::forward::{self, Delivery, TaskResponse};
 use crate::headers;
 use http::header::{CONTENT_LENGTH, EXPECT, HeaderMap, SET_COOKIE};
 use http::{Request, StatusCode};
@@ -38,7 +38,15 @@ impl Exchange<'_> {
         let query = self.target.find('?').map_or("", |at| &self.target[at..]);
         headers::set(header_map, "x-forwarded-uri", &format!("{}{query}", self.path));
         forward::set_upstream_target(&mut check, *target, authority, path.parse().map_err(|_| failed())?);
-        let sent = tokio::time::timeout(TIMEOUT, self.gateway.forward(service, *target, None, check)).await;
+        let mut delivery = Delivery {
+            request: Some(check),
+            upload: None,
+            client: self.origin.client,
+            target: *target,
+            route: None,
+            preferred: None,
+        };
+        let sent = tokio::time::timeout(TIMEOUT, self.gateway.forward(service, &mut delivery)).await;
         let TaskResponse { response, load, .. } = sent.ok().and_then(Result::ok).ok_or_else(failed)?;
         if !response.status().is_success() {
             return Err(Box::new(forward_response(response, load)));

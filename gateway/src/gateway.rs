@@ -12,12 +12,14 @@ use crate::table::Table;
 use crate::tasks::ConnectionPool;
 use crate::timeouts::ClientTimeouts;
 use crate::view::RoutingView;
+use crate::wake::WakeQueues;
+use crate::webhook;
 use arc_swap::ArcSwap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 /// A reverse proxy that serves HTTP for the services in its table.
 pub struct Gateway {
@@ -32,6 +34,10 @@ pub struct Gateway {
     pub(crate) permits: Arc<Semaphore>,
     pub(crate) limiter: ConnectionLimiter,
     pub(crate) encoders: Encoders,
+    pub(crate) queues: WakeQueues,
+    /// One permit for each byte of the webhook bodies in memory.
+    pub(crate) webhook_bytes: Semaphore,
+    pub(crate) table_changed: Notify,
     view: ArcSwap<RoutingView>,
     random: RandomState,
     random_counter: AtomicU64,
@@ -62,6 +68,9 @@ impl Gateway {
             permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             limiter: ConnectionLimiter::default(),
             encoders: Encoders::default(),
+            queues: WakeQueues::default(),
+            webhook_bytes: Semaphore::new(webhook::BUFFERED_BYTES_MAX),
+            table_changed: Notify::new(),
             view: ArcSwap::default(),
             random: RandomState::new(),
             random_counter: AtomicU64::new(0),
@@ -81,6 +90,7 @@ impl Gateway {
         let lost = self.connector.update_networks(table);
         self.idle_connections
             .sweep(|upstream| counts(&upstream.task) && !lost.contains(&upstream.task.network));
+        self.table_changed.notify_waiters();
     }
 
     /// Refills the socket pool, with which the gateway reaches tasks while the daemon is down. Never returns.

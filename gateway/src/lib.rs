@@ -8,6 +8,7 @@
 
 mod apr1;
 mod body;
+mod canary;
 mod certificates;
 mod compress;
 mod connection_limiter;
@@ -25,6 +26,7 @@ mod headers;
 mod limits;
 mod listener;
 mod log;
+mod meter;
 mod middleware;
 mod origin;
 mod passwords;
@@ -39,12 +41,17 @@ mod upgrade;
 mod upload;
 mod upstream_tls;
 mod view;
+mod wake;
+mod webhook;
 
+pub use canary::{CanaryCounts, Outcomes};
 pub use certificates::{certificate_names, check_key_pair};
 pub use connector::{Connector, DaemonClient};
 pub use counts::{LATENCIES_MS, RequestCounts};
 pub use daemon_protocol::{
-    ConnectRequest, REACHED, REFUSED, Request, SOCKETS_MAX, SocketsRequest, UNREACHABLE,
+    ConnectRequest, REACHED, REFUSED, Request, SOCKETS_MAX, SocketsRequest, UNREACHABLE, WEBHOOK_BYTES_MAX,
+    WakeRequest, WebhookRequest,
 };
 pub use gateway::Gateway;
+pub use meter::{DemandCounts, LoadCounts};
 pub use timeouts::ClientTimeouts;

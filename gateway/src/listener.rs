@@ -33,7 +33,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const STREAMS_MAX: u32 = 128;
 /// The HTTP/2 receive window, and the send buffer of each response. Together with the header limit, they bound the
 /// memory use of a connection.
-const RECEIVE_WINDOW_BYTES: u32 = 1 << 20;
+pub(crate) const RECEIVE_WINDOW_BYTES: u32 = 1 << 20;
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// How long a gateway that is shutting down waits for a new connection's first request. Kept short, because the
 /// gateway no longer receives table updates.

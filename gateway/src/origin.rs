@@ -33,7 +33,7 @@ pub(crate) struct Origin<'a> {
     /// Whether a trusted proxy forwarded the request.
     is_from_trusted_proxy: bool,
     /// The original client's address.
-    client: IpAddr,
+    pub(crate) client: IpAddr,
     /// The entries of `X-Forwarded-For` from a trusted proxy.
     forwarded: Vec<Option<IpAddr>>,
     /// Whether the client connected with TLS, either to this gateway or to a trusted proxy.

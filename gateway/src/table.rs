@@ -4,6 +4,7 @@ use rswarm_routes::{GatewaySettings, Route};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 /// The services that serve HTTP, and the certificates for their hosts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -24,6 +25,20 @@ pub struct Table {
     /// The settings of all gateways.
     #[serde(default)]
     pub settings: GatewaySettings,
+    /// The webhooks, which take precedence over routes.
+    #[serde(default)]
+    pub webhooks: Vec<Webhook>,
+}
+
+/// An address whose requests go to the daemon.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Webhook {
+    /// The host.
+    pub host: String,
+    /// The exact path.
+    pub path: String,
+    /// The name of the sync.
+    pub sync: String,
 }
 
 /// The response to an ACME HTTP-01 challenge.
@@ -52,6 +67,31 @@ pub struct Service {
     /// The gateway's own address on the network of the tasks, if it has one.
     #[serde(default)]
     pub own_address: Option<Ipv4Addr>,
+    /// The service's ID.
+    #[serde(default)]
+    pub id: u64,
+    /// The canary's share of the requests, if there is a canary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split: Option<Split>,
+    /// The settings of an autoscaled service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autoscale: Option<Autoscale>,
+}
+
+/// How requests are divided between a canary and all other tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Split {
+    /// The spec version of the canary tasks.
+    pub version: u64,
+    /// Their share, from 0 to 100.
+    pub percent: u8,
+}
+
+/// The settings of an autoscaled service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Autoscale {
+    /// How long a request that finds no task waits for one; `None` if requests do not wake the service.
+    pub wake_timeout: Option<Duration>,
 }
 
 /// The network location of a task.

@@ -39,6 +39,9 @@ pub(crate) struct Upload {
     pub(crate) body_requested: CancellationToken,
     /// Canceled when no more of the body will be sent.
     pub(crate) body_finished: CancellationToken,
+    /// When the last byte was passed on.
+    pub(crate) completed_at: OnceLock<Instant>,
+    pub(crate) is_http2: bool,
 }
 
 /// A request body from a client.
@@ -79,6 +82,8 @@ impl ClientBody {
             idle_timeout: OnceLock::new(),
             body_requested: wanted,
             body_finished: sent,
+            completed_at: OnceLock::new(),
+            is_http2: connection.is_none(),
         });
         let gate = expects_continue.then(|| {
             let wanted = upload.body_requested.clone();
@@ -139,6 +144,7 @@ impl HttpBody for ClientBody {
         };
         if frame.as_ref().is_none_or(Frame::is_trailers) || body.is_end_stream() {
             self.body = None;
+            self.upload.completed_at.get_or_init(Instant::now);
             self.connection.take().inspect(|connection| connection.end_body());
             self.upload.body_finished.cancel();
         }

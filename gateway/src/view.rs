@@ -1,6 +1,8 @@
 //! The table, indexed for serving requests: maps an address to a service, and tracks the load of each task.
 
+use crate::canary::CanaryMeter;
 use crate::counts::{CounterRegistry, Counters};
+use crate::meter::DemandMeter;
 use crate::table::{self, Table};
 use rswarm_routes::{GatewaySettings, Request, Route, Router};
 use std::collections::BTreeMap;
@@ -11,7 +13,8 @@ use std::time::{Duration, Instant};
 /// The services of one table.
 #[derive(Default)]
 pub(crate) struct RoutingView {
-    services: Vec<Service>,
+    pub(crate) services: Vec<Service>,
+    pub(crate) webhooks: Vec<table::Webhook>,
     /// Maps a request to a service index and the index of a route within that service.
     router: Router<(usize, usize)>,
     challenge_responses: Vec<table::HttpChallenge>,
@@ -25,9 +28,17 @@ const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
 
 /// A service with the load of its tasks.
 pub(crate) struct Service {
+    pub(crate) id: u64,
     pub(crate) name: String,
     pub(crate) routes: Vec<Route>,
+    /// The tasks that get requests, with the canary tasks last.
     pub(crate) tasks: Vec<Task>,
+    stable_count: usize,
+    canary_percent: u8,
+    pub(crate) canary: Option<Arc<CanaryMeter>>,
+    /// Counts the requests of an autoscaled service.
+    pub(crate) demand: Option<Arc<DemandMeter>>,
+    pub(crate) wake_timeout: Option<Duration>,
     /// Counts requests that no task responded to.
     pub(crate) counters: Arc<Counters>,
 }
@@ -38,6 +49,8 @@ pub(crate) struct Task {
     pub(crate) endpoint: table::Task,
     /// Counts the requests of the task's version.
     pub(crate) counters: Arc<Counters>,
+    /// When the task first appeared in a table.
+    pub(crate) added_at: Instant,
     load: Arc<AtomicUsize>,
     /// When the task was last found unreachable. Without a quorum, no table update reports that its node is lost.
     unreachable_at: Arc<Mutex<Option<Instant>>>,
@@ -54,6 +67,8 @@ impl RoutingView {
     pub(crate) fn new(table: &Table, before: &Self) -> Self {
         let existing = before.services.iter().flat_map(|service| &service.tasks);
         let existing: BTreeMap<table::Task, &Task> = existing.map(|task| (task.endpoint, task)).collect();
+        let metered = before.services.iter().filter(|it| it.canary.is_some() || it.demand.is_some());
+        let metered: BTreeMap<u64, &Service> = metered.map(|service| (service.id, service)).collect();
         let counts = before.counts.clone();
         counts.retain_services(&table.services.iter().map(|service| service.name.as_str()).collect());
         let service = |service: &table::Service| {
@@ -61,16 +76,31 @@ impl RoutingView {
             let task = |(endpoint, version): (&table::Task, u64)| Task {
                 endpoint: *endpoint,
                 counters: counts.for_version(&service.name, version),
+                added_at: existing.get(endpoint).map_or_else(Instant::now, |task| task.added_at),
                 load: existing.get(endpoint).map(|task| task.load.clone()).unwrap_or_default(),
                 unreachable_at: existing
                     .get(endpoint)
                     .map(|task| task.unreachable_at.clone())
                     .unwrap_or_default(),
             };
+            let mut tasks: Vec<Task> = service.tasks.iter().zip(versions).map(task).collect();
+            let former = metered.get(&service.id);
             Service {
+                id: service.id,
+                stable_count: apply_split(&mut tasks, service.split),
+                canary_percent: service.split.map_or(0, |split| split.percent),
+                canary: service.split.map(|split| {
+                    let meter =
+                        former.and_then(|it| it.canary.clone()).filter(|it| it.version == split.version);
+                    meter.unwrap_or_else(|| Arc::new(CanaryMeter::new(split.version)))
+                }),
+                demand: service
+                    .autoscale
+                    .map(|_| former.and_then(|it| it.demand.clone()).unwrap_or_default()),
+                wake_timeout: service.autoscale.and_then(|it| it.wake_timeout),
                 name: service.name.clone(),
                 routes: service.routes.clone(),
-                tasks: service.tasks.iter().zip(versions).map(task).collect(),
+                tasks,
                 counters: counts.for_version(&service.name, 0),
             }
         };
@@ -83,6 +113,7 @@ impl RoutingView {
         Self {
             services,
             router,
+            webhooks: table.webhooks.clone(),
             challenge_responses: table.challenge_responses.clone(),
             settings: table.settings.clone(),
             counts,
@@ -122,18 +153,40 @@ impl Service {
         self.tasks.iter().find(|task| task.sticky_token() == token)
     }
 
-    /// Selects a task by the power of two choices: picks two tasks using the random `number`, and returns the less
-    /// loaded task. Tasks in `tried` are excluded.
+    /// Selects a revision by weight and then a task by load, using the random `number`. Load alone would favor a canary
+    /// that fails quickly. Tasks in `tried` are excluded, and a retry prefers the stable revision.
     pub(crate) fn choose_task(&self, number: u64, tried: &[table::Task]) -> Option<&Task> {
-        let free = self.tasks.iter().filter(|task| !tried.contains(&task.endpoint));
-        let count = if tried.is_empty() { self.tasks.len() } else { free.clone().count() };
-        let at = |number: u64| {
-            let at = number.checked_rem(count as u64)? as usize;
-            if tried.is_empty() { self.tasks.get(at) } else { free.clone().nth(at) }
-        };
-        let (one, other) = (at(number)?, at((number >> 32) + 1)?);
-        Some(if other.in_flight_requests() < one.in_flight_requests() { other } else { one })
+        let (stable, canary) = self.tasks.split_at(self.stable_count);
+        // The top bits are independent of the remainders that select tasks.
+        let is_canary = tried.is_empty() && (((number >> 48) * 100) >> 16) < u64::from(self.canary_percent);
+        let (first, second) = if is_canary { (canary, stable) } else { (stable, canary) };
+        choose_by_load(first, number, tried).or_else(|| choose_by_load(second, number, tried))
     }
+}
+
+/// Moves the canary tasks to the end, and removes a revision without a share, so that sticky clients leave it too.
+/// Returns the number of stable tasks.
+fn apply_split(tasks: &mut Vec<Task>, split: Option<table::Split>) -> usize {
+    let Some(split) = split else { return tasks.len() };
+    let is_canary = |task: &Task| task.counters.version == split.version;
+    match split.percent {
+        0 => tasks.retain(|task| !is_canary(task)),
+        100.. if tasks.iter().any(is_canary) => tasks.retain(is_canary),
+        _ => tasks.sort_by_key(is_canary),
+    }
+    tasks.partition_point(|task| !is_canary(task))
+}
+
+/// The power of two choices: picks two untried tasks at random, and returns the less loaded one.
+fn choose_by_load<'a>(tasks: &'a [Task], number: u64, tried: &[table::Task]) -> Option<&'a Task> {
+    let free = tasks.iter().filter(|task| !tried.contains(&task.endpoint));
+    let count = if tried.is_empty() { tasks.len() } else { free.clone().count() };
+    let at = |number: u64| {
+        let at = number.checked_rem(count as u64)? as usize;
+        if tried.is_empty() { tasks.get(at) } else { free.clone().nth(at) }
+    };
+    let (one, other) = (at(number)?, at((number >> 32) + 1)?);
+    Some(if other.in_flight_requests() < one.in_flight_requests() { other } else { one })
 }
 
 impl Task {
@@ -158,7 +211,7 @@ impl Task {
             .is_some_and(|at| at.elapsed() < AVOID_PERIOD)
     }
 
-    fn in_flight_requests(&self) -> usize {
+    pub(crate) fn in_flight_requests(&self) -> usize {
         self.load.load(Ordering::Relaxed)
     }
 
@@ -208,6 +261,29 @@ mod tests {
         assert_eq!(web(&next).tasks[1].in_flight_requests(), 1);
         drop(load);
         assert_eq!(web(&next).tasks[1].in_flight_requests(), 0);
+    }
+
+    #[test]
+    fn a_revision_is_chosen_by_weight_whatever_its_number_of_tasks() {
+        use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+        for (versions, percent, served, expected) in [
+            ([2, 1, 2], 10, 10_000, 900..=1_100),
+            ([1, 1, 1], 100, 10_000, 0..=0),
+            ([2, 2, 2], 10, 10_000, 10_000..=10_000),
+            ([2, 2, 2], 0, 0, 0..=0),
+        ] {
+            let mut table = table(&[1, 2, 3]);
+            table.services[0].versions = versions.into();
+            table.services[0].split = Some(table::Split { version: 2, percent });
+            let view = RoutingView::new(&table, &RoutingView::default());
+            let numbers = (0..10_000).map(|it| BuildHasherDefault::<DefaultHasher>::default().hash_one(it));
+            let chosen: Vec<_> = numbers.filter_map(|number| web(&view).choose_task(number, &[])).collect();
+            let canary = chosen.iter().filter(|task| task.counters.version == 2).count();
+            assert!(
+                chosen.len() == served && expected.contains(&canary),
+                "{versions:?} at {percent}%: {canary}"
+            );
+        }
     }
 
     #[test]

@@ -62,7 +62,8 @@ fn select(state: &State, caller: &Caller) -> State {
     let mut view = state.with_only(objects);
     if state.certificates().next().is_some() {
         let routes = routed_services(&view).into_iter().flat_map(|routed| routed.routes);
-        let hosts = routes.filter_map(|route| certificate_name(&route)).collect();
+        let webhooks = crate::http::webhooks::hosts(&view).map(|(_, host)| host.to_owned());
+        let hosts = routes.filter_map(|route| certificate_name(&route)).chain(webhooks).collect();
         view.copy_certificates(state, hosts);
     }
     view
@@ -88,6 +89,7 @@ fn sees_event(event: &Event, is_global: bool, sees: &dyn Fn(&str) -> bool) -> bo
         Subject::Service(_)
         | Subject::Network(_)
         | Subject::Content { .. }
+        | Subject::Sync
         | Subject::CronJob
         | Subject::Task { .. } => sees(&event.name),
     }

@@ -3,14 +3,15 @@
 
 use super::Rejection;
 use super::validate::invalid;
+use crate::http::{exclusive_routes, webhooks};
 use crate::ids::PayloadId;
 use crate::model::{
     ContentKind, DEFAULT_NAMESPACE, HttpReference, ServiceSpec, Settings, describe_for, namespace_of,
 };
 use crate::state::State;
 use crate::{http, support};
-use rswarm_routes::labels::{self, Context, Definitions};
-use rswarm_routes::{LabelSettings, Route, htpasswd};
+use rswarm_routes::labels;
+use rswarm_routes::{LabelSettings, htpasswd};
 use std::collections::BTreeSet;
 
 /// Maximum number of routes of a service.
@@ -41,6 +42,7 @@ pub(super) fn check(
     if taken.is_empty() {
         return Ok(());
     }
+    webhooks::check_routes(state, &spec.name, &taken)?;
     let others = state.services().filter(|other| other.spec.name != spec.name);
     let holders = others.filter_map(|other| {
         let held = exclusive_routes(settings, &other.spec);
@@ -122,19 +124,6 @@ fn check_label_settings(settings: &LabelSettings) -> Result<(), Rejection> {
     }
     let evaluated = labels::satisfies(&Default::default(), &settings.constraints);
     evaluated.map(drop).or_else(|error| invalid(format!("the constraints are invalid: {error}")))
-}
-
-/// The routes that no other service can claim. Traefik routers are exclusive only if release b9d63a4a served them, so
-/// that deployments valid in that release stay valid. `status` reports conflicts between other routers.
-fn exclusive_routes(settings: &Settings, spec: &ServiceSpec) -> Vec<Route> {
-    let mut routes: Vec<Route> =
-        spec.endpoint.http.iter().filter_map(|route| route.to_gateway_route().ok()).collect();
-    if !http::exposed_labels(settings, spec).is_empty() {
-        let labeled = labels::read(&spec.labels, &Context::default(), &Definitions::new()).routes;
-        routes
-            .extend(labeled.into_iter().filter(|route| route.router.as_ref().is_some_and(|it| !it.is_held)));
-    }
-    routes
 }
 
 fn validate_routes(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {

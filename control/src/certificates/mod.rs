@@ -104,7 +104,7 @@ impl DueWork {
     }
 }
 
-/// The hosts for which the cluster obtains certificates: those of its TLS routes.
+/// The hosts for which the cluster obtains certificates: those of its TLS routes and webhooks.
 fn tls_hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
     if !state.cluster().is_some_and(|it| it.settings.acme.is_some() || it.settings.http.internal_ca.is_some())
     {
@@ -130,6 +130,7 @@ fn tls_hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
         };
         domains.filter(is_wanted).cloned().chain(name.clone()).collect::<Vec<_>>()
     });
+    let hosts = hosts.chain(http::webhooks::hosts(state).map(|(_, host)| host.to_owned()));
     let mut hosts: BTreeSet<String> =
         hosts.filter(|host| !is_covered(host) && issuer_for_host(state, host).is_some()).collect();
     // An existing wildcard certificate keeps being renewed as long as a route uses one of its hosts.

@@ -5,8 +5,10 @@
 
 mod compile;
 mod source;
+pub mod webhooks;
 
 pub use compile::{RouteCandidate, compile_routes, target_ports};
+pub(crate) use source::exclusive_routes;
 pub use source::{HttpSource, exposed_labels, has_traefik_labels, is_routed};
 
 use crate::level;

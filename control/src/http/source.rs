@@ -6,7 +6,8 @@ use crate::model::{
     local_name, sibling,
 };
 use crate::state::State;
-use rswarm_routes::labels;
+use rswarm_routes::Route;
+use rswarm_routes::labels::{self, Context, Definitions};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Everything about one service that its routes depend on.
@@ -96,6 +97,19 @@ pub fn exposed_labels(settings: &Settings, spec: &ServiceSpec) -> Labels {
     all.extend(spec.labels.clone());
     let is_enabled = !filter.requires_enable || labels::is_enabled(&all) == Some(true);
     if is_enabled && labels::satisfies(&all, &filter.constraints) == Ok(true) { all } else { Labels::new() }
+}
+
+/// The routes that no other service can claim. Traefik routers are exclusive only if release b9d63a4a served them, so
+/// that deployments valid in that release stay valid. `status` reports conflicts between other routers.
+pub(crate) fn exclusive_routes(settings: &Settings, spec: &ServiceSpec) -> Vec<Route> {
+    let mut routes: Vec<Route> =
+        spec.endpoint.http.iter().filter_map(|route| route.to_gateway_route().ok()).collect();
+    if !exposed_labels(settings, spec).is_empty() {
+        let labeled = labels::read(&spec.labels, &Context::default(), &Definitions::new()).routes;
+        routes
+            .extend(labeled.into_iter().filter(|route| route.router.as_ref().is_some_and(|it| !it.is_held)));
+    }
+    routes
 }
 
 fn hostname(spec: &ServiceSpec) -> Option<&str> {

@@ -3,7 +3,7 @@
 //! itself may read them.
 
 use super::{affected_namespaces, state_after, submitted_spec};
-use crate::http::GATEWAY_PORTS;
+use crate::http::{GATEWAY_PORTS, webhooks};
 use crate::model::{ACME_LABEL, DEFAULT_NAMESPACE, Namespace, Protocol, ServiceSpec, namespace_of};
 use crate::rejection::Rejection;
 use crate::spelling::sanitize_for_display;
@@ -69,6 +69,7 @@ pub(super) fn check(
     {
         new.extend(&spec_claims(spec) - &old.map(spec_claims).unwrap_or_default());
     }
+    new.extend(&webhook_claims(after, &is_own) - &webhook_claims(before, &is_own));
     if new.is_empty() || namespace.hosts.contains(ALL_HOSTS) {
         return Ok(!new.is_empty());
     }
@@ -144,14 +145,23 @@ fn takes_over(namespace: &Namespace, claim: &Claim, other: &Claim) -> bool {
     }
 }
 
-/// The claims of the selected services and cron jobs, including specs that can become current without a request.
+/// The claims of the selected services, cron jobs and syncs, including specs that can become current without a request.
 fn route_claims(state: &State, selects: &dyn Fn(&str) -> bool) -> BTreeSet<Claim> {
     let specs = state.services().flat_map(|service| {
         let rollback = if service.is_settled() { None } else { service.last_good_revision() };
         [Some(&service.spec), service.pending.as_ref().map(|it| &it.spec), rollback.map(|it| &it.spec)]
     });
     let specs = specs.flatten().chain(state.cron_jobs().map(|it| &it.job));
-    specs.filter(|spec| selects(&spec.name)).flat_map(spec_claims).collect()
+    specs
+        .filter(|spec| selects(&spec.name))
+        .flat_map(spec_claims)
+        .chain(webhook_claims(state, selects))
+        .collect()
+}
+
+fn webhook_claims(state: &State, selects: &dyn Fn(&str) -> bool) -> BTreeSet<Claim> {
+    let selected = webhooks::hosts(state).filter(|(sync, _)| selects(sync));
+    selected.map(|(_, host)| Claim { host: HostRule::Name(host.into()), source: Source::Route }).collect()
 }
 
 fn spec_claims(spec: &ServiceSpec) -> BTreeSet<Claim> {

@@ -56,5 +56,16 @@ pub fn route_problems(state: &State, certificates: &[HostsCertificate], now: Tim
             add(service, Severity::Warning, Kind::Route, warning.to_owned());
         }
     }
+    found.extend(inspector.webhooks().filter_map(|(sync, _, problem)| {
+        Some(Problem {
+            // Polling still finds new commits.
+            severity: Severity::Warning,
+            kind: Kind::Route,
+            subject: Subject::Sync(sync.into()),
+            since: None,
+            message: format!("webhook: {}", problem?),
+            command: "rswarm http ls".into(),
+        })
+    }));
     found
 }

@@ -9,10 +9,14 @@ mod contents;
 mod copy;
 mod directory_replica;
 mod enter;
+mod environment;
 mod event_loop;
+mod group_store;
+mod groups;
 mod health;
 mod health_log;
 mod host_paths;
+mod load;
 mod node_api;
 mod payloads;
 mod pid_limits;
@@ -38,6 +42,7 @@ use crate::host::HostServices;
 use crate::identity::tls::Credentials;
 use crate::identity::{Identity, ManagerAddr, ca};
 use crate::rpc::dial::Dialer;
+pub use group_store::is_in_group;
 use health_log::HealthLogs;
 pub use profile::embedded_dns_config;
 pub use task_runner::image_lease_holder;
@@ -54,7 +59,7 @@ use rswarm_containers::executor::{self, Executor};
 use rswarm_containers::image::Store;
 use rswarm_containers::volume::VolumeStore;
 use rswarm_control::assignment::Assignment;
-use rswarm_control::ids::{NodeId, TaskId};
+use rswarm_control::ids::{ContainerId, NodeId, TaskId};
 use rswarm_control::shutdown::StopPlan;
 use rswarm_control::time::Timestamp;
 use rswarm_control::worker::{Observation, Worker};
@@ -194,10 +199,7 @@ impl Agent {
         let dir = host_services.config.state_dir.join("agent");
         let executor = host_services.executor.clone();
         let events = executor.events();
-        let found = executor.list().into_iter().filter_map(|container| {
-            Some((task_runner::parse_task_id(&container.id)?, observe_container(&executor, &container)))
-        });
-        let worker = Worker::new(node, found.collect());
+        let worker = Worker::new(node, observe_tasks(&executor));
 
         let (incoming_sender, incoming) = mpsc::channel(MESSAGE_QUEUE_CAPACITY);
         let (contact_sender, contact) = watch::channel(None);
@@ -252,6 +254,10 @@ impl Agent {
             known.sort_by_key(|manager| Some(&manager.node) != managers.leader_id.as_ref());
             known
         };
+        let wake_outbox = outbox.clone();
+        let leader_link = gateway::LeaderLink::new(dialer.clone(), leader_first.clone(), move |call| {
+            wake_outbox.queue_wake_call(call)
+        });
         let uploads = Arc::new(Fetcher::new(
             host_services.uploads.clone(),
             node.to_string(),
@@ -284,6 +290,7 @@ impl Agent {
             outbox,
             assigned_role: order_sender,
             running_steps: BTreeMap::new(),
+            groups: BTreeMap::new(),
             step_result_tx: done_sender,
             observation_tx: found_sender.clone(),
             health_checkers: checkers,
@@ -300,6 +307,7 @@ impl Agent {
             agent.send_report(report);
         }
         agent.tables.apply_cached_table(&agent.runner.overlay).await;
+        agent.adopt_groups();
         agent.restore_networks().await;
         agent.watch_all();
         agent.finish_evictions();
@@ -317,13 +325,22 @@ impl Agent {
         let gateway_supervisor =
             GatewayReconciler::new(&host_services.config.run_dir, &host_services.config.cgroup_parent);
         let gateway_ports = gateway_supervisor.port_status();
+        let reporter = load::LoadReporter {
+            executor: executor.clone(),
+            assignment: assignment.clone(),
+            routes: listener.subscribe(),
+            gateway_ports: gateway_ports.clone(),
+            run_dir: host_services.config.run_dir.clone(),
+            outbox: agent_outbox.clone(),
+        };
+        tracker.spawn(stop.clone().run_until_cancelled_owned(reporter.run()));
         let payloads = agent.runner.payloads.clone();
         let updates = gateway::TableInputs {
             table: listener,
             assignment: assignment.clone(),
             read: Box::new(move |id| payloads.read_gateway_file(id)),
         };
-        tracker.spawn(gateway_supervisor.run(overlay.clone(), updates, stop.clone()));
+        tracker.spawn(gateway_supervisor.run(overlay.clone(), updates, leader_link, stop.clone()));
         let targets = agent.tables.target_ports();
         let port_checks =
             route_ports::watch(executor.clone(), assignment.clone(), targets, agent.outbox.clone());
@@ -577,6 +594,32 @@ pub fn parse_manager_addr(text: &str) -> Result<SocketAddr> {
     })
 }
 
+/// The tasks that have containers. A group counts as prepared until it is adopted.
+fn observe_tasks(executor: &Executor) -> BTreeMap<TaskId, Observation> {
+    let mut found = BTreeMap::new();
+    for container in executor.list() {
+        let Ok(ContainerId { task, index }) = container.id.parse() else { continue };
+        // The list is sorted, and the first container exists only if all others do.
+        found.entry(task).or_insert_with(|| match index {
+            0 if is_in_group(&container) => Observation::Prepared,
+            0 => observe_container(executor, &container),
+            _ => Observation::Preparing(String::new()),
+        });
+    }
+    found
+}
+
+/// Logs a failed start, and gives it the exit code that a shell would use: 127 for a missing program, 126 for one that
+/// cannot be executed.
+fn start_failure(id: ContainerId, error: &anyhow::Error) -> Observation {
+    tracing::warn!(task = %id, error = format!("{error:#}"), "cannot start the task");
+    let exit_code = match error.downcast_ref::<executor::Error>() {
+        Some(executor::Error::Start { code, .. }) => Some(*code),
+        _ => None,
+    };
+    Observation::Ended { exit_code, error: format!("{error:#}") }
+}
+
 fn observe_container(executor: &Executor, container: &executor::Container) -> Observation {
     match &container.state {
         executor::State::Created => Observation::Prepared,
@@ -613,7 +656,7 @@ struct EventReceivers {
     session_messages: mpsc::Receiver<SessionMessage>,
     events: executor::EventReceiver,
     step_results: mpsc::Receiver<(TaskId, u64, Observation)>,
-    observations: mpsc::Receiver<(TaskId, Observation)>,
+    observations: mpsc::Receiver<(ContainerId, Observation)>,
     clear_requests: mpsc::Receiver<oneshot::Sender<()>>,
     shutdown_requests: mpsc::Receiver<shutdown::EvictionRequest>,
 }
@@ -629,9 +672,10 @@ struct AgentLoop {
     assigned_role: watch::Sender<AssignedRole>,
     /// The step in progress for each task, with its generation. Results of earlier steps are ignored.
     running_steps: BTreeMap<TaskId, (u64, AbortHandle)>,
+    groups: BTreeMap<TaskId, groups::RunningGroup>,
     step_result_tx: mpsc::Sender<(TaskId, u64, Observation)>,
     /// Observations that are not the result of a step.
-    observation_tx: mpsc::Sender<(TaskId, Observation)>,
+    observation_tx: mpsc::Sender<(ContainerId, Observation)>,
     health_checkers: HealthCheckers,
     pending_clear: Option<oneshot::Sender<()>>,
     /// How to stop the tasks at shutdown, as last saved in `run_dir`.

@@ -43,6 +43,8 @@ const FAILED_MANAGER_COOLDOWN: Duration = Duration::from_millis(1500);
 const SUPERSEDED_LIMIT: (usize, Duration) = (5, Duration::from_secs(60));
 /// The bounds of the exponential backoff between attempts.
 const RECONNECT_BACKOFF: std::ops::Range<Duration> = Duration::from_millis(50)..Duration::from_millis(500);
+/// The maximum number of unsent wake calls. Gateways repeat those that are dropped.
+const WAKE_CALLS_MAX: usize = 1_000;
 
 /// The status codes with which a reachable manager rejects a session.
 const REJECTION_CODES: [tonic::Code; 2] = [tonic::Code::FailedPrecondition, tonic::Code::InvalidArgument];
@@ -70,6 +72,10 @@ struct OutboxState {
     volumes: Option<(pb::VolumeNames, bool)>,
     /// The routes and conditions of the machine, once they are known, and whether they have been sent.
     host: Option<(pb::HostReport, bool)>,
+    /// The unsent load report.
+    load: Option<pb::LoadReport>,
+    /// The unsent wake calls.
+    wake: Option<pb::WakeCalls>,
 }
 
 impl Outbox {
@@ -145,6 +151,22 @@ impl Outbox {
         self.update.notify_one();
     }
 
+    /// Queues a load report.
+    pub fn queue_load_report(&self, report: pb::LoadReport) {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner).load = Some(report);
+        self.update.notify_one();
+    }
+
+    /// Queues a wake call from the gateway.
+    pub fn queue_wake_call(&self, call: rswarm_gateway::WakeRequest) {
+        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        let clients = &mut reports.wake.get_or_insert_default().clients;
+        if clients.len() < WAKE_CALLS_MAX {
+            clients.insert(call.service, call.client.to_string());
+        }
+        self.update.notify_one();
+    }
+
     /// The last report about each task.
     pub fn latest_reports(&self) -> Vec<pb::TaskReport> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).latest.values().cloned().collect()
@@ -177,7 +199,8 @@ impl Outbox {
         let host = reports.host.as_mut().and_then(|(report, is_sent)| {
             (!std::mem::replace(is_sent, true)).then(|| Up::Host(report.clone()))
         });
-        volumes.into_iter().chain(host).chain(task_reports).chain(taken).chain(missed).chain(papers).collect()
+        let (load, wake) = (reports.load.take().map(Up::Load), reports.wake.take().map(Up::Wake));
+        [volumes, host, task_reports, taken, missed, papers, load, wake].into_iter().flatten().collect()
     }
 }
 

@@ -55,6 +55,7 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
             member.host_services().images.clone(),
             manager.clone(),
         )))
+        .add_service(super::webhooks::server(manager.clone()))
         .add_service(super::registries::server(member.host_services(), manager.clone()))
         .add_service(pb::backup_agent_server::BackupAgentServer::new(member.agent().backup_service()))
         .add_service(crate::backups::store::server(&member.host_services().config, member.clone()));
@@ -77,6 +78,12 @@ pub fn serve(member: &Arc<Member>, listener: TcpListener) -> Result<()> {
     let (this, stop) = (member.clone(), member.stop_token().clone());
     let driver = crate::supervisor::supervise("backups", stop.clone(), move || drive_backups(this.clone()));
     member.tracker().spawn(stop.run_until_cancelled_owned(driver));
+    let (this, stop) = (member.clone(), member.stop_token().clone());
+    let checks = Arc::new(super::control::Control::for_member(&this));
+    let syncs = crate::supervisor::supervise("syncs", stop.clone(), move || {
+        crate::sync::run(this.clone(), checks.clone())
+    });
+    member.tracker().spawn(stop.run_until_cancelled_owned(syncs));
     let (this, stop) = (member.clone(), member.stop_token().clone());
     let audit = crate::supervisor::supervise("audit", stop.clone(), move || super::audit::run(this.clone()));
     member.tracker().spawn(stop.run_until_cancelled_owned(audit));

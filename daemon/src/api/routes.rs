@@ -65,7 +65,24 @@ fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutes
     let (all, (usable, _)) =
         (http::routed_services_with(state, &settings), host_certificates::load_all(state));
     let inspector = RouteInspector::new(state, &settings, &all, &usable, clock::now());
+    let mut webhooks = inspector.webhooks().map(|(sync, route, problem)| pb::RouteStatus {
+        address: format!(
+            "{}{}",
+            state.sync(sync).and_then(|it| it.webhook_host()).unwrap_or_default(),
+            route.rule.path.path
+        ),
+        ..status(
+            state,
+            &format!("{sync} (sync webhook)"),
+            &route,
+            inspector.route_certificate(&route),
+            problem,
+        )
+    });
     if let Some(probe) = &request.probe {
+        if let Some(route) = webhooks.find(|it| it.address == format!("{}{}", probe.host, probe.path)) {
+            return Ok(pb::ListRoutesResponse { routes: vec![route], ..Default::default() });
+        }
         return Ok(explain_routing(state, &inspector, probe));
     }
     let before = if request.preview.is_some() { http::routed_services(state) } else { Vec::new() };
@@ -78,7 +95,7 @@ fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutes
             && route_identity(service, route).is_some_and(|it| !served.contains(&it)),
         ..status(
             state,
-            service,
+            &service.spec.name,
             route,
             inspector.route_certificate(route),
             inspector.route_problem(service, route),
@@ -86,7 +103,7 @@ fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutes
     });
     warnings.extend(cluster_warnings(state, &settings, &all, request.preview.is_some()));
     let warnings = warnings.into_iter().map(|(service, text)| Warning { service, text }).collect();
-    Ok(pb::ListRoutesResponse { routes: routes.collect(), warnings, is_redirected: false })
+    Ok(pb::ListRoutesResponse { routes: routes.chain(webhooks).collect(), warnings, is_redirected: false })
 }
 
 /// The identity of a route that serves requests.
@@ -115,7 +132,7 @@ fn explain_routing(state: &State, inspector: &RouteInspector<'_>, probe: &Probe)
         route.middlewares.retain(|it| {
             !(probe.is_tls && matches!(it, Middleware::Redirect { to, .. } if *to == Redirect::https()))
         });
-        (status(state, found.service, &route, certificate, found.problem), found.is_redirected)
+        (status(state, &found.service.spec.name, &route, certificate, found.problem), found.is_redirected)
     });
     let (route, is_redirected) = routes.unzip();
     pb::ListRoutesResponse {
@@ -127,7 +144,7 @@ fn explain_routing(state: &State, inspector: &RouteInspector<'_>, probe: &Probe)
 
 fn status(
     state: &State,
-    service: &Service,
+    service: &str,
     route: &Route,
     certificate: Option<CertificateStatus<'_>>,
     problem: Option<RouteProblem>,
@@ -150,7 +167,7 @@ fn status(
     pb::RouteStatus {
         address: route.rule.to_string(),
         condition: route.router.as_ref().map(|router| router.condition_text.clone()).unwrap_or_default(),
-        service: service.spec.name.clone(),
+        service: service.to_owned(),
         port: route.target.port.into(),
         http: route.entry_points.accept(false),
         https: route.entry_points.accept(true),

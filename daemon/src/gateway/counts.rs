@@ -1,8 +1,10 @@
-//! Request metrics of this node's gateway, served on a separate socket so that queries never wait for a table update.
+//! The counters of this node's gateway, served on separate sockets so that queries never wait for a table update.
 
 use super::{frames, socket_directory};
-use rswarm_gateway::{Gateway, LATENCIES_MS, RequestCounts};
+use rswarm_gateway::{Gateway, LATENCIES_MS, LoadCounts, RequestCounts};
 use rswarm_proto::v1 as pb;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixListener as StdListener;
@@ -14,6 +16,8 @@ use tokio::time::{sleep, timeout};
 
 /// The socket, in the gateway's directory.
 pub(super) const SOCKET: &str = "counts.sock";
+/// The socket with the counts for canaries and autoscaling.
+pub(super) const LOAD_SOCKET: &str = "load.sock";
 /// The timeout for a query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -27,11 +31,15 @@ pub(super) fn listen(path: &Path) -> io::Result<StdListener> {
 }
 
 /// Serves the gateway's request counts until the process exits.
-pub(super) async fn serve(gateway: Arc<Gateway>, listener: UnixListener) {
+pub(super) async fn serve<T: Serialize>(
+    gateway: Arc<Gateway>,
+    listener: UnixListener,
+    counts: fn(&Gateway) -> T,
+) {
     loop {
         match listener.accept().await {
             Ok((mut stream, _)) => {
-                let sent = timeout(QUERY_TIMEOUT, frames::send(&mut stream, &gateway.counts())).await;
+                let sent = timeout(QUERY_TIMEOUT, frames::send(&mut stream, &counts(&gateway))).await;
                 if !matches!(sent, Ok(Ok(()))) {
                     tracing::debug!("cannot send request counts to a client");
                 }
@@ -46,11 +54,7 @@ pub(super) async fn serve(gateway: Arc<Gateway>, listener: UnixListener) {
 
 /// Reads the request counts from the gateway in this run directory. Returns empty counts if no gateway is running.
 pub async fn read_counts(run_dir: &Path) -> pb::HttpCounts {
-    let query = async {
-        let mut stream = UnixStream::connect(socket_directory(run_dir).join(SOCKET)).await?;
-        frames::receive::<Vec<RequestCounts>>(&mut stream).await
-    };
-    let counts = timeout(QUERY_TIMEOUT, query).await.ok().and_then(Result::ok).flatten().unwrap_or_default();
+    let counts: Vec<RequestCounts> = query(run_dir, SOCKET).await.unwrap_or_default();
     let count = |count: RequestCounts| pb::HttpCount {
         service: count.service,
         version: count.version,
@@ -60,6 +64,19 @@ pub async fn read_counts(run_dir: &Path) -> pb::HttpCounts {
         aborted: count.aborted,
     };
     pb::HttpCounts { latencies_ms: LATENCIES_MS.into(), counts: counts.into_iter().map(count).collect() }
+}
+
+/// Reads the counts for canaries and autoscaling; `None` if no gateway responds.
+pub async fn read_load_counts(run_dir: &Path) -> Option<LoadCounts> {
+    query(run_dir, LOAD_SOCKET).await
+}
+
+async fn query<T: DeserializeOwned>(run_dir: &Path, socket: &str) -> Option<T> {
+    let response = async {
+        let mut stream = UnixStream::connect(socket_directory(run_dir).join(socket)).await?;
+        frames::receive(&mut stream).await
+    };
+    timeout(QUERY_TIMEOUT, response).await.ok()?.ok()?
 }
 
 #[cfg(test)]
@@ -76,7 +93,7 @@ mod tests {
         let listener = listen(&socket_directory(run_dir.path()).join(SOCKET)).expect("a socket");
         let listener = UnixListener::from_std(listener).expect("a socket");
         let gateway = Gateway::new(Connector::Direct, ClientTimeouts::default());
-        let served = tokio::spawn(serve(gateway, listener));
+        let served = tokio::spawn(serve(gateway, listener, Gateway::counts));
         let stream = UnixStream::connect(socket_directory(run_dir.path()).join(SOCKET)).await;
         let sent = frames::receive::<Vec<RequestCounts>>(&mut stream.expect("it listens")).await;
         assert_eq!(sent.expect("an answer"), Some(Vec::new()));

@@ -7,6 +7,7 @@
 mod checks;
 mod counts;
 mod frames;
+mod leader_link;
 mod ports;
 pub mod process;
 mod route_files;
@@ -17,7 +18,8 @@ mod tasks;
 mod unreachable;
 mod wakeups;
 
-pub use counts::read_counts;
+pub use counts::{read_counts, read_load_counts};
+pub use leader_link::LeaderLink;
 pub use ports::PortStatus;
 pub use route_updates::{RouteReceiver, RouteSender, channel};
 pub use routes::Routes;
@@ -27,10 +29,9 @@ use anyhow::{Context as _, Result, ensure};
 use ports::Listeners;
 use process::{CONTROL_SOCKET, Hello};
 use rswarm_control::assignment::Assignment;
-use rswarm_control::http::TLS_PORT;
+use rswarm_control::http::{TLS_PORT, webhooks};
 use rswarm_control::ids::PayloadId;
-use rswarm_control::model::GatewaySettings;
-use rswarm_gateway::table::{Certificate, Table};
+use rswarm_gateway::table::{Certificate, Table, Webhook};
 use rswarm_netoverlay::Overlay;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use std::collections::BTreeSet;
@@ -124,7 +125,13 @@ impl GatewayReconciler {
     }
 
     /// Sends each change to the gateway and connects it to tasks until `stop` is canceled. The gateway keeps running.
-    pub async fn run(self, overlay: Overlay, inputs: TableInputs, stop: CancellationToken) {
+    pub async fn run(
+        self,
+        overlay: Overlay,
+        inputs: TableInputs,
+        leader: LeaderLink,
+        stop: CancellationToken,
+    ) {
         // The unprivileged gateway can access only this directory.
         let readable = std::fs::Permissions::from_mode(0o755);
         let created = std::fs::create_dir_all(&self.directory);
@@ -133,7 +140,7 @@ impl GatewayReconciler {
         }
         tokio::select! {
             () = stop.cancelled() => {}
-            () = serve_tasks(self.directory.clone(), overlay.clone()) => {}
+            () = serve_tasks(self.directory.clone(), overlay.clone(), Arc::new(leader)) => {}
             () = self.reconcile_loop(&overlay, inputs) => {}
         }
     }
@@ -156,9 +163,12 @@ impl GatewayReconciler {
             let unreachable_nodes = unreachable.nodes();
             let mut routes = wanted.without_nodes(&unreachable_nodes);
             files.fill_middlewares(&mut routes.services, &assignment.route_files, &inputs.read);
+            if !assignment.route_files.webhooks.is_empty() {
+                routes.ports.clone_from(&wanted.allowed_ports);
+            }
             // A load balancer must not send clients here before the certificates have arrived.
             routes.ports.retain(|port| is_assigned || *port != TLS_PORT);
-            let followed = self.apply_routes(routes, certificates, assignment.gateway.clone()).await;
+            let followed = self.apply_routes(routes, certificates, &assignment).await;
             match &followed {
                 Ok(()) => inputs.table.acknowledge(wanted),
                 Err(error) => {
@@ -191,10 +201,15 @@ impl GatewayReconciler {
         &mut self,
         wanted: Routes,
         [certificates, own_certificates]: [Vec<Certificate>; 2],
-        settings: GatewaySettings,
+        assignment: &Assignment,
     ) -> Result<()> {
         let (challenge_responses, checks) = checks::split(&wanted.challenge_responses);
         let default_certificate = checks::default_certificate();
+        let webhook = |(sync, host): (&String, &String)| Webhook {
+            host: host.clone(),
+            path: webhooks::path(sync),
+            sync: sync.clone(),
+        };
         let table = Table {
             services: wanted.services,
             certificates,
@@ -202,7 +217,8 @@ impl GatewayReconciler {
             challenge_responses,
             checks,
             default_certificate,
-            settings,
+            settings: assignment.gateway.clone(),
+            webhooks: assignment.route_files.webhooks.iter().map(webhook).collect(),
         };
         if self.running.is_none() {
             self.running = self.find().await;
@@ -287,9 +303,9 @@ impl GatewayReconciler {
     }
 }
 
-async fn serve_tasks(directory: PathBuf, overlay: Overlay) {
+async fn serve_tasks(directory: PathBuf, overlay: Overlay, leader: Arc<LeaderLink>) {
     loop {
-        if let Err(error) = tasks::serve(&directory, &overlay).await {
+        if let Err(error) = tasks::serve(&directory, &overlay, &leader).await {
             tracing::warn!("the gateway cannot reach tasks: {error:#}");
         }
         sleep(RETRY_DELAY).await;

@@ -95,6 +95,7 @@ fn run(directory: &Path, group: &str) -> Result<()> {
         handover::take(io::stdin().as_fd()).context("the daemon did not send any sockets")?;
     let counts =
         counts::listen(Path::new(counts::SOCKET)).context("cannot listen on the request counts socket")?;
+    let load = counts::listen(Path::new(counts::LOAD_SOCKET)).context("cannot listen on the load socket")?;
     LazyLock::force(&BINARY_ID);
     reset_oom_and_core_limits();
     if let Err(error) = sandbox::enter_cgroup(group) {
@@ -108,7 +109,7 @@ fn run(directory: &Path, group: &str) -> Result<()> {
     if let Err(error) = sandbox::apply_seccomp(true) {
         tracing::warn!("the gateway runs without a seccomp filter: {error:#}");
     }
-    runtime.block_on(serve(sockets, counts))
+    runtime.block_on(serve(sockets, [counts, load]))
 }
 
 /// The UID that gateways run as; `None` if they keep the daemon's.
@@ -161,12 +162,16 @@ fn drop_privileges() -> Result<()> {
     Ok(())
 }
 
-async fn serve(sockets: Vec<(String, OwnedFd)>, counts: std::os::unix::net::UnixListener) -> Result<()> {
+async fn serve(
+    sockets: Vec<(String, OwnedFd)>,
+    [counts, load]: [std::os::unix::net::UnixListener; 2],
+) -> Result<()> {
     let gateway = Gateway::new(Connector::Daemon(DaemonClient::at(TASKS_SOCKET)), ClientTimeouts::default());
     let supplied = gateway.clone();
-    tokio::spawn(async move { supplied.refill_sockets().await });
+    tokio::spawn(async move { tokio::join!(supplied.refill_sockets(), supplied.send_wake_calls()) });
     let (configured, closing) = (CancellationToken::new(), CancellationToken::new());
-    tokio::spawn(counts::serve(gateway.clone(), UnixListener::from_std(counts)?));
+    tokio::spawn(counts::serve(gateway.clone(), UnixListener::from_std(counts)?, Gateway::counts));
+    tokio::spawn(counts::serve(gateway.clone(), UnixListener::from_std(load)?, Gateway::load_counts));
     let (mut control, mut listeners) = (None, Vec::new());
     for (name, socket) in sockets {
         if name == CONTROL_SOCKET {
@@ -213,6 +218,7 @@ async fn serve(sockets: Vec<(String, OwnedFd)>, counts: std::os::unix::net::Unix
     };
     tokio::select! {
         () = stopped => {}
+        () = gateway.keep_services_awake() => {}
         finished = timeout(DRAIN_TIMEOUT, gateway.wait_until_closed()) => if finished.is_err() {
             tracing::info!("closing the replaced gateway's remaining connections after {} s", DRAIN_TIMEOUT.as_secs());
         },
@@ -252,9 +258,10 @@ mod tests {
         let port = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = port.local_addr().expect("it has an address");
         let listener = std::os::unix::net::UnixListener::bind(&control).expect("a socket");
-        let counts = counts::listen(&directory.path().join(counts::SOCKET)).expect("a socket");
+        let [counts, load] = [counts::SOCKET, counts::LOAD_SOCKET]
+            .map(|name| counts::listen(&directory.path().join(name)).expect("a socket"));
         let sockets = vec![("80".to_owned(), port.into()), (CONTROL_SOCKET.to_owned(), listener.into())];
-        let gateway = tokio::spawn(serve(sockets, counts));
+        let gateway = tokio::spawn(serve(sockets, [counts, load]));
 
         let mut client = TcpStream::connect(address).await.expect("it listens");
         let request =

@@ -71,6 +71,11 @@ impl RouteSender {
 }
 
 impl RouteReceiver {
+    /// Watches the routes that the gateway should have.
+    pub fn subscribe(&self) -> watch::Receiver<Arc<Routes>> {
+        self.routes.clone()
+    }
+
     /// Acknowledges that the gateway has applied these routes.
     pub fn acknowledge(&self, routes: Arc<Routes>) {
         self.applied.send_replace(routes);

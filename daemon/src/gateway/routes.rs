@@ -6,7 +6,7 @@ use rswarm_control::endpoints::{
 use rswarm_control::http::{self, GATEWAY_PORTS};
 use rswarm_control::ids::{NodeId, ServiceId};
 use rswarm_control::model::{ChallengeResponse, Protocol};
-use rswarm_gateway::table::{Service, Task};
+use rswarm_gateway::table::{Autoscale, Service, Split, Task};
 use rswarm_netoverlay::decide::balance;
 use rswarm_netoverlay::table as overlay;
 use rswarm_routes::EntryPoints;
@@ -20,6 +20,8 @@ pub struct Routes {
     pub services: Vec<Service>,
     /// The gateway's ports. If a service publishes the same port, the service takes precedence.
     pub ports: BTreeSet<u16>,
+    /// The ports that the gateway may use, even if no service needs them.
+    pub allowed_ports: BTreeSet<u16>,
     /// The responses to pending ACME challenges.
     pub challenge_responses: Vec<ChallengeResponse>,
     /// The node of each task.
@@ -36,21 +38,27 @@ impl Routes {
             tasks: routed.backends.iter().map(|backend| gateway_task(routed.vni, backend)).collect(),
             versions: routed.backends.iter().map(|backend| backend.spec_version).collect(),
             own_address: own.get(&routed.vni).copied(),
+            id: routed.service.0,
+            split: routed.split.map(|it| Split { version: it.spec_version, percent: it.percent }),
+            autoscale: (routed.is_autoscaled || routed.wake_timeout.is_some())
+                .then_some(Autoscale { wake_timeout: routed.wake_timeout }),
         };
         let services: Vec<Service> =
             table.routed_services.iter().zip(compile_routes(&table.routed_services)).map(service).collect();
-        let is_needed = !table.without_http
-            && services.iter().flat_map(|it| &it.routes).any(|route| route.entry_points != EntryPoints::None);
+        let is_needed =
+            services.iter().flat_map(|it| &it.routes).any(|route| route.entry_points != EntryPoints::None);
         let is_published = |port: u16| {
             table.ports.iter().any(|of| of.published_port == port && of.protocol == Protocol::Tcp)
         };
-        let ports = GATEWAY_PORTS.into_iter().filter(|port| is_needed && !is_published(*port));
+        let allowed_ports: BTreeSet<u16> =
+            GATEWAY_PORTS.into_iter().filter(|port| !table.without_http && !is_published(*port)).collect();
         let nodes = table.routed_services.iter().flat_map(|routed| {
             routed.backends.iter().map(|backend| (gateway_task(routed.vni, backend), backend.node))
         });
         Self {
             services,
-            ports: ports.collect(),
+            ports: if is_needed { allowed_ports.clone() } else { BTreeSet::new() },
+            allowed_ports,
             challenge_responses: table.challenge_responses.clone(),
             nodes: nodes.collect(),
         }
@@ -71,7 +79,10 @@ impl Routes {
         let mut routes = self.clone();
         let node_of = |(task, _): &(Task, u64)| Some(overlay::NodeId::new(self.nodes.get(task)?.to_string()));
         for service in routes.services.iter_mut().filter(|_| !unreachable.is_empty()) {
-            let tasks: Vec<_> = service.tasks.iter().copied().zip(service.versions.iter().copied()).collect();
+            let mut tasks: Vec<_> =
+                service.tasks.iter().copied().zip(service.versions.iter().copied()).collect();
+            // A canary without a share cannot stand in for unreachable tasks.
+            tasks.retain(|&(_, version)| service.split != Some(Split { version, percent: 0 }));
             (service.tasks, service.versions) =
                 balance::usable_backends(&tasks, unreachable, node_of).into_iter().unzip();
         }
@@ -112,6 +123,9 @@ mod tests {
             labels: Default::default(),
             source: None,
             exposed_port: 0,
+            split: None,
+            is_autoscaled: false,
+            wake_timeout: None,
             vni: 4096,
             backends: Vec::new(),
         }
@@ -130,6 +144,7 @@ mod tests {
             vni: 4096,
             backends: Vec::new(),
             host_ip: None,
+            split: None,
         }
     }
 

@@ -1,6 +1,7 @@
 //! Connects the gateway to tasks. The gateway has no access to the cluster's networks, so it requests each connection
 //! from the daemon. It also gets spare sockets in those networks, so that it can connect while the daemon is down.
 
+use super::LeaderLink;
 use super::process::{TASKS_SOCKET, gateway_uid};
 use super::sandbox::forbid_connect;
 use crate::handover;
@@ -13,6 +14,7 @@ use std::net::{SocketAddrV4, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
@@ -28,14 +30,14 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// If binding the socket or accepting a connection fails.
-pub async fn serve(directory: &Path, overlay: &Overlay) -> Result<()> {
+pub async fn serve(directory: &Path, overlay: &Overlay, leader: &Arc<LeaderLink>) -> Result<()> {
     let listener = listen(&directory.join(TASKS_SOCKET)).context("cannot listen")?;
     let mut open = JoinSet::new();
     loop {
         let (stream, _) = listener.accept().await?;
-        let overlay = overlay.clone();
+        let (overlay, leader) = (overlay.clone(), leader.clone());
         open.spawn(async move {
-            if let Err(error) = handle_request(stream, &overlay).await {
+            if let Err(error) = handle_request(stream, &overlay, &leader).await {
                 tracing::debug!("a gateway's request failed: {error:#}");
             }
         });
@@ -54,12 +56,17 @@ fn listen(path: &Path) -> Result<UnixListener> {
     Ok(listener)
 }
 
-async fn handle_request(mut stream: UnixStream, overlay: &Overlay) -> Result<()> {
+async fn handle_request(mut stream: UnixStream, overlay: &Overlay, leader: &LeaderLink) -> Result<()> {
     let request = timeout(REQUEST_TIMEOUT, request(&mut stream))
         .await
         .context("timed out waiting for the request")??;
     let reached = match request {
         Request::Call(call) => connect(call, overlay).await,
+        Request::Wake(call) => {
+            (leader.wake)(call);
+            return Ok(());
+        }
+        Request::Webhook(call) => return leader.relay_webhook(stream, call).await,
         Request::Supply(supply) => {
             create_sockets(supply, overlay).and_then(|sockets| send(&stream, &sockets)).map(|()| None)
         }

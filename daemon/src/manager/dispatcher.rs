@@ -456,6 +456,7 @@ mod tests {
             health,
             ready: None,
             closed_ports: Default::default(),
+            containers: Vec::new(),
             exposed_port: Default::default(),
             reason: None,
         };

@@ -69,6 +69,7 @@ fn allowed_nodes(call: (&str, &str)) -> Option<Nodes> {
         ("Join", "IssueCertificate") => Nodes::Joining,
         ("Raft", "Call" | "Append" | "Snapshot") => Nodes::RaftMembers,
         ("Dispatcher", "Session" | "Goodbye" | "ListNeededImages") => Nodes::Members,
+        ("Webhooks", "Deliver") => Nodes::Members,
         ("Agent", "TaskLogs" | "Enter" | "Ask" | "Peers" | "Throughput" | "Use" | "FindImage")
         | ("Agent", "CopyImage" | "RemoveVolumes" | "MeasureVolumes" | "ExportVolume")
         | ("ApiListener", "GetListenerReport")
@@ -106,7 +107,9 @@ fn cluster_action(call: (&str, &str)) -> Option<Action> {
         ("Control", "Logs") => ReadLogs,
         ("Control", "UpdateService" | "Rebalance") => RestartService,
         ("Control", "RollbackService") => RollBack,
-        ("Control", "PauseUpdate") => PauseUpdate,
+        ("Autoscaling", "ScaleService") => ScaleService,
+        ("Autoscaling", "SetAutoscale") => WriteService,
+        ("Control", "PauseUpdate") | ("Canaries", "PromoteCanary") => PauseUpdate,
         ("Control", "CreateService" | "RemoveService") => WriteService,
         ("Control", "CreateNetwork" | "UpdateNetwork" | "RemoveNetwork") => WriteNetwork,
         ("Control", "AddPayload" | "CreateContent" | "UpdateContent" | "RemoveContent") => WriteContent,
@@ -118,6 +121,10 @@ fn cluster_action(call: (&str, &str)) -> Option<Action> {
         }
         ("Control", "GetJoinTokens" | "RotateJoinToken") => ManageJoinTokens,
         ("Control", "UpdateNode" | "RemoveNode" | "Leave") => ManageNodes,
+        ("Syncs", "ListSyncs" | "ListSyncPolls") => ReadObjects,
+        ("Syncs", "PauseSync") => PauseUpdate,
+        ("Syncs", "DiffSync" | "PollSync" | "ResumeSync" | "RollbackSync") => WriteStack,
+        ("Syncs", "PlanSync" | "AddSync" | "UpdateSync" | "RemoveSync") => ManageSyncs,
         ("CronJobs", "ListCronJobs") => ReadObjects,
         ("CronJobs", "RunCronJob" | "SuspendCronJob") => RunCronJob,
         ("CronJobs", "CreateCronJob" | "UpdateCronJob" | "RemoveCronJob") => WriteCronJob,

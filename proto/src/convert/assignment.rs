@@ -11,11 +11,11 @@ use std::sync::Arc;
 messages! {
     AssignedTask = pb::AssignedTask {
         id, service, service_name, slot, spec, desired_state [desired], is_terminal [ended], was_started [started], is_unhealthy [unhealthy], addresses, resource_claims [claims],
-        registry_credential [credential], depends_on, storage
+        registry_credential [credential], other_credentials, depends_on, storage
     }
     AssignmentDelta = pb::AssignmentDifference {
         tasks, removed_tasks, networks, removed_networks, payloads, removed_payloads, certificates,
-        removed_certificates, route_files, gateway, volumes, removed_volumes, strict_env
+        removed_certificates, route_files, gateway, volumes, removed_volumes, strict_env, autoscaled, removed_autoscaled
     }
     TaskStorage = pb::TaskStorage [unless default] { needs_current_copy [current], create_paths, anonymous_prefix, superseded_uploads [superseded] }
     AssignedVolume = pb::AssignedVolume {
@@ -23,7 +23,7 @@ messages! {
     }
     AssignedMove = pb::AssignedMove { generation, peer, peer_addr, is_finalizing [finalizing], base_generation [base], images }
     MoveImage = pb::MoveImage { image, digest, uses_private_images, registry_credential [credential] }
-    RouteFiles = pb::RouteFiles [unless default] { password_files [passwords], maintenance_pages [pages], own_certificates }
+    RouteFiles = pb::RouteFiles [unless default] { password_files [passwords], maintenance_pages [pages], own_certificates, webhooks }
     GatewaySettings = pb::GatewaySettings [unless default] { trusted, log }
 }
 
@@ -42,6 +42,7 @@ impl From<&Assignment> for pb::Assignment {
             gateway,
             volumes,
             strict_env,
+            autoscaled,
         } = assignment;
         Self {
             generation: 0,
@@ -52,6 +53,7 @@ impl From<&Assignment> for pb::Assignment {
             route_files: route_files.to_wire(),
             gateway: gateway.to_wire(),
             strict_env: *strict_env,
+            autoscaled: autoscaled.to_wire(),
             volumes: volumes.values().map(OnWire::to_wire).collect(),
         }
     }
@@ -69,6 +71,7 @@ impl TryFrom<pb::Assignment> for Assignment {
             route_files: field("route_files", wire.route_files)?,
             gateway: field("gateway", wire.gateway)?,
             strict_env: wire.strict_env,
+            autoscaled: field("autoscaled", wire.autoscaled)?,
             volumes: decode_map("volumes", wire.volumes, |volume: &AssignedVolume| volume.name.clone())?,
         })
     }

@@ -45,4 +45,4 @@ macro_rules! opaque {
         }
     )+};
 }
-opaque!(Payload, PayloadChunk, AddPayloadRequest, BackupSource, BackupDestination);
+opaque!(Payload, PayloadChunk, AddPayloadRequest, BackupSource, BackupDestination, SyncSecrets, WebhookCall);

@@ -11,6 +11,7 @@ mod delta;
 mod field;
 mod health;
 mod insight;
+mod load;
 mod message;
 mod network;
 mod node;

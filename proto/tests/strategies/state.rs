@@ -18,15 +18,15 @@ structs! {
     Event { index, at, subject, action, name, attributes }
     AssignedTask {
         id, service, service_name, slot, spec, desired_state, is_terminal, was_started, is_unhealthy, addresses,
-        resource_claims: claims(), registry_credential, depends_on, storage
+        resource_claims: claims(), registry_credential, other_credentials, depends_on, storage
     }
     Assignment {
         tasks: keyed(|task: &AssignedTask| task.id), networks: keyed(|network: &Arc<Network>| network.id),
-        payload_ids, certificate_ids, strict_env, route_files, gateway, volumes: keyed(|volume: &AssignedVolume| volume.name.clone())
+        payload_ids, certificate_ids, strict_env, autoscaled, route_files, gateway, volumes: keyed(|volume: &AssignedVolume| volume.name.clone())
     }
     AssignmentDelta {
         tasks, removed_tasks, networks, removed_networks, payloads, removed_payloads, certificates,
-        removed_certificates, route_files, gateway, volumes, removed_volumes, strict_env
+        removed_certificates, route_files, gateway, volumes, removed_volumes, strict_env, autoscaled, removed_autoscaled
     }
     TaskStorage { needs_current_copy, create_paths, anonymous_prefix, superseded_uploads }
     AssignedVolume { name, role, generation, origin, source_generation, aborted_generation, discarded_generations, active_move }
@@ -48,4 +48,4 @@ samples! {
 }
 
 use rswarm_control::assignment::RouteFiles;
-structs! { RouteFiles { password_files, maintenance_pages, own_certificates } }
+structs! { RouteFiles { password_files, maintenance_pages, own_certificates, webhooks } }

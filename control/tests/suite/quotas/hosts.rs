@@ -1,7 +1,8 @@
 //! Which namespace may serve a hostname.
 
 use super::*;
-use rswarm_control::admission::RequestResult;
+use rswarm_control::admission::{RequestResult, SyncAction};
+use rswarm_control::model::SyncSpec;
 
 pub(super) fn port(published: u16) -> PortSpec {
     let (protocol, mode) = (Protocol::Tcp, PortMode::Ingress);
@@ -20,11 +21,15 @@ pub(super) fn secret(world: &mut World, name: &str, text: &str, labels: Labels) 
     })
 }
 
-/// Creates an object with a certificate (`cert HOST`), a port, a Traefik label or a route.
+/// Creates an object with a certificate (`cert HOST`), a webhook (`hook HOST`), a port, a Traefik label or a route.
 fn claim(world: &mut World, name: &str, text: &str) -> Outcome {
     let mut spec = spec(name, 0, "demo");
     let request = if let Some(host) = text.strip_prefix("cert ") {
         secret(world, name, host, [(CERTIFICATE_LABEL.into(), String::new())].into())
+    } else if let Some(host) = text.strip_prefix("hook ") {
+        let spec = SyncSpec { webhook_host: host.into(), ..SyncSpec::new("https://git.test/a.git") }.into();
+        let action = SyncAction::Add { spec, secrets: Default::default(), confirmed_commit: String::new() };
+        Request::ChangeSync { name: name.into(), action }
     } else {
         match (text.parse(), text.split_once('=')) {
             (Ok(number), _) => spec.endpoint.ports.push(port(number)),
@@ -40,7 +45,8 @@ fn claim(world: &mut World, name: &str, text: &str) -> Outcome {
 }
 
 /// Ways to get the requests or the certificate for `www.blog.test`.
-const CLAIMS: [&str; 13] = [
+const CLAIMS: [&str; 14] = [
+    "hook www.blog.test",
     "WWW.blog.test/admin",
     "*.blog.test",
     "443",
@@ -55,6 +61,18 @@ const CLAIMS: [&str; 13] = [
     "tcp.routers.a.rule=HostSNI(`www.blog.test`)",
     "tcp.routers.a.rule=HostSNI(`*`)",
 ];
+
+#[test]
+fn a_webhook_holds_its_path_and_its_host_like_a_route() -> Outcome {
+    let world = &mut cluster(&[]);
+    claim(world, "shop/ops", "hook a.test")?;
+    assert_rejected(claim(world, "blog/web", "a.test"), "another namespace");
+    assert_rejected(claim(world, "shop/web", "a.test/hooks/sync/shop/ops"), "has its webhook");
+    claim(world, "shop/web", "a.test/hooks/sync/shop/ci")?;
+    assert_rejected(claim(world, "shop/ci", "hook a.test"), "already serves");
+    assert_rejected(claim(world, "shop/ci", "hook *.a.test"), "invalid webhook host");
+    Ok(())
+}
 
 #[test]
 fn the_hosts_quota_covers_routes_labels_and_certificates() -> Outcome {

@@ -402,6 +402,17 @@ impl Session {
                 Some(Up::Host(report)) => {
                     self.host.send_replace(report);
                 }
+                Some(Up::Load(report)) => match report.try_into() {
+                    Ok(report) => self.manager.cluster().load().record(self.node, report),
+                    Err(error) => tracing::warn!(node = %self.node, %error, "cannot decode a load report"),
+                },
+                Some(Up::Wake(calls)) => {
+                    for (service, client) in calls.clients.into_iter().take(REPORTS_MAX) {
+                        if client.parse::<std::net::IpAddr>().is_ok() {
+                            self.manager.cluster().load().wake(rswarm_control::ServiceId(service), client);
+                        }
+                    }
+                }
                 // The node repeats this message when its Raft membership has changed.
                 Some(Up::Hello(hello)) => {
                     if let Err(error) = replace_lost_member(&self.manager, self.node, &hello).await {

@@ -1,8 +1,11 @@
 //! The proxy is transparent: what arrives is what was sent, and errors are blamed on the right side.
 
+mod canary;
 mod edge_cases;
 mod middlewares;
 mod round_trip;
+mod wake;
+mod webhook;
 
 use rswarm_gateway::table::{Service, Table, Task};
 use rswarm_gateway::{ClientTimeouts, Connector, Gateway};
@@ -21,6 +24,30 @@ struct Proxy {
 
 async fn soon<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(60), what).await.expect("in time")
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    soon(async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    })
+    .await;
+}
+
+/// Sends `response` for each request's headers. Without a response, it closes the connection instead.
+fn respond_with(listener: TcpListener, response: Option<&'static str>) {
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                while head(&mut stream).await.ends_with("\r\n\r\n")
+                    && let Some(response) = response
+                {
+                    let _ = stream.write_all(response.as_bytes()).await;
+                }
+            });
+        }
+    });
 }
 
 impl Proxy {
@@ -54,8 +81,22 @@ impl Proxy {
     async fn for_route(route: Route, timeouts: ClientTimeouts) -> Self {
         let tasks = vec![Task { network: 1, address: Ipv4Addr::LOCALHOST }];
         let service = Service { name: "web".into(), routes: vec![route], tasks, ..Service::default() };
-        let gateway = Gateway::new(Connector::Direct, timeouts);
-        gateway.apply(&Table { services: vec![service], ..Table::default() });
+        let proxy = Self::serve(Gateway::new(Connector::Direct, timeouts)).await;
+        proxy.apply(&service);
+        proxy
+    }
+
+    async fn for_service(service: &Service) -> Self {
+        let proxy = Self::serve(Gateway::new(Connector::Direct, ClientTimeouts::default())).await;
+        proxy.apply(service);
+        proxy
+    }
+
+    fn apply(&self, service: &Service) {
+        self.gateway.apply(&Table { services: vec![service.clone()], ..Table::default() });
+    }
+
+    async fn serve(gateway: Arc<Gateway>) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
         let address = listener.local_addr().expect("an address");
         tokio::spawn(gateway.clone().serve(listener, false, Default::default()));

@@ -1,0 +1,129 @@
+//! Turns the gateway's cumulative counts into the periods of a load report. The daemon and the gateway each hold a
+//! canary's totals, so either can restart without losing them.
+
+use rswarm_control::ids::ServiceId;
+use rswarm_control::load::{CanaryTraffic, Comparison, LoadReport, Outcomes, RequestLoad};
+use rswarm_gateway::{CanaryCounts, DemandCounts, LoadCounts};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+/// The period of [`CanaryTraffic::recent`].
+const RECENT_PERIOD: Duration = Duration::from_secs(60);
+/// The range of periods that yield a meaningful request rate.
+const WINDOW_MIN: Duration = Duration::from_secs(1);
+const WINDOW_MAX: Duration = Duration::from_secs(20);
+
+/// The gateway's earlier counts.
+#[derive(Default)]
+pub(super) struct TrafficHistory {
+    demand: BTreeMap<u64, DemandCounts>,
+    /// By service ID and spec version.
+    canaries: BTreeMap<(u64, u64), CanaryHistory>,
+}
+
+#[derive(Default)]
+struct CanaryHistory {
+    last: CanaryCounts,
+    total: Comparison,
+    /// The recent increments of `total`.
+    increments: VecDeque<(Instant, Comparison)>,
+}
+
+impl TrafficHistory {
+    pub(super) fn add_to_report(&mut self, counts: LoadCounts, now: Instant, report: &mut LoadReport) {
+        report
+            .requests
+            .extend(counts.demand.iter().filter_map(|(id, counts)| self.request_load(*id, counts)));
+        self.demand = counts.demand;
+        // Canaries expire by age, because a restarted gateway lists none until it has its table.
+        self.canaries.retain(|_, it| it.increments.back().is_some_and(|(at, _)| now - *at < RECENT_PERIOD));
+        for (id, counts) in counts.canaries {
+            let history = self.canaries.entry((id, counts.version)).or_default();
+            report.canaries.push(history.advance(ServiceId(id), counts, now));
+        }
+    }
+
+    fn request_load(&self, id: u64, counts: &DemandCounts) -> Option<RequestLoad> {
+        let before =
+            self.demand.get(&id).filter(|it| it.series == counts.series).copied().unwrap_or_default();
+        let window = counts.age.saturating_sub(before.age).max(WINDOW_MIN);
+        (window <= WINDOW_MAX).then(|| RequestLoad {
+            service: ServiceId(id),
+            window,
+            started: counts.started.saturating_sub(before.started),
+            errors: counts.errors.saturating_sub(before.errors),
+            open: counts.open,
+            idle_for: counts.idle_for,
+            last_client: counts.last_client.map(|it| it.to_string()).unwrap_or_default(),
+        })
+    }
+}
+
+impl CanaryHistory {
+    fn advance(&mut self, service: ServiceId, counts: CanaryCounts, now: Instant) -> CanaryTraffic {
+        if self.last.series != counts.series {
+            self.last = CanaryCounts::default();
+        }
+        let add = |a, b| combine(a, b, u64::saturating_add);
+        let increment = combine(comparison(&counts), comparison(&self.last), u64::saturating_sub);
+        self.total = add(self.total, increment);
+        let is_recent = counts.age.saturating_sub(self.last.age) <= RECENT_PERIOD;
+        self.increments.retain(|(at, _)| now - *at < RECENT_PERIOD);
+        self.increments.push_back((now, if is_recent { increment } else { Comparison::default() }));
+        // Waiting requests count as if their clients gave up now, which exposes a task that never responds.
+        let [stable, canary] = counts.waiting.map(|aborts| Outcomes { aborts, ..Outcomes::default() });
+        let (waiting, spec_version) = (Comparison { stable, canary }, counts.version);
+        self.last = counts;
+        let recent = self.increments.iter().map(|(_, increment)| *increment).fold(waiting, add);
+        CanaryTraffic { service, spec_version, total: add(self.total, waiting), recent }
+    }
+}
+
+fn comparison(counts: &CanaryCounts) -> Comparison {
+    let [stable, canary] = counts.outcomes.map(|outcomes| {
+        let rswarm_gateway::Outcomes { responses, server_errors, failed_attempts, aborts } = outcomes;
+        Outcomes { responses, server_errors, failed_attempts, aborts }
+    });
+    Comparison { stable, canary }
+}
+
+/// Applies an operation to each pair of counts.
+fn combine(a: Comparison, b: Comparison, operation: fn(u64, u64) -> u64) -> Comparison {
+    let outcomes = |a: Outcomes, b: Outcomes| Outcomes {
+        responses: std::array::from_fn(|at| operation(a.responses[at], b.responses[at])),
+        server_errors: operation(a.server_errors, b.server_errors),
+        failed_attempts: operation(a.failed_attempts, b.failed_attempts),
+        aborts: std::array::from_fn(|at| operation(a.aborts[at], b.aborts[at])),
+    };
+    Comparison { stable: outcomes(a.stable, b.stable), canary: outcomes(a.canary, b.canary) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_stay_correct_across_restarts_of_the_daemon_and_the_gateway() {
+        assert_eq!(rswarm_gateway::LATENCIES_MS, rswarm_control::load::LATENCY_BOUNDS_MS);
+        let (mut history, start) = (TrafficHistory::default(), Instant::now());
+        for (case, second, (series, version, age, count), expected) in [
+            ("a new daemon finds an old gateway", 0, (1, 2, 600, 100), (None, 100, 0)),
+            ("counts grow", 5, (1, 2, 605, 110), (Some(10), 110, 10)),
+            ("the gateway restarts", 50, (2, 2, 3, 4), (Some(4), 114, 14)),
+            ("a minute passes", 65, (2, 2, 18, 5), (Some(1), 115, 5)),
+            ("another canary begins", 70, (3, 3, 1, 2), (Some(2), 2, 2)),
+        ] {
+            let age = Duration::from_secs(age);
+            let demand = DemandCounts { series, age, started: count, ..DemandCounts::default() };
+            let mut canary = CanaryCounts { series, age, version, ..CanaryCounts::default() };
+            (canary.outcomes[1].failed_attempts, canary.waiting[1][13]) = (count, 1);
+            let counts = LoadCounts { demand: [(7, demand)].into(), canaries: [(7, canary)].into() };
+            let mut report = LoadReport::default();
+            history.add_to_report(counts, start + Duration::from_secs(second), &mut report);
+            let (total, recent) = (report.canaries[0].total.canary, report.canaries[0].recent.canary);
+            let started = report.requests.first().map(|it| it.started);
+            assert_eq!((started, total.failed_attempts, recent.failed_attempts), expected, "{case}");
+            assert_eq!((total.aborts[13], recent.aborts[13]), (1, 1), "a waiting request counts once");
+        }
+    }
+}
