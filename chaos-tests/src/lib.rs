@@ -2,6 +2,7 @@
 
 pub mod command;
 pub mod drill;
+pub mod git_server;
 pub mod history;
 pub mod image;
 pub mod invariants;

@@ -1,6 +1,8 @@
 //! Errors of commands: an exit code, the cause, and advice for the user.
 
+use rswarm_formats::files::repository::ErrorKind;
 use std::fmt;
+use tonic::Code;
 
 /// The meaning of exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +19,8 @@ pub enum ExitStatus {
     Paused = 5,
     /// The command timed out; the cluster continues to work on the request.
     TimedOut = 6,
+    /// A canary had too little evidence for promotion, and keeps running.
+    Inconclusive = 7,
     /// Another change superseded this one before it finished.
     Superseded = 8,
     /// The command was interrupted; the cluster continues to work on the request.
@@ -28,6 +32,8 @@ pub enum ExitStatus {
 pub struct Failure {
     /// The exit code of the process.
     pub exit_status: ExitStatus,
+    /// Tells a sync whether to try again.
+    pub(crate) kind: ErrorKind,
     message: String,
     help: Option<String>,
 }
@@ -35,7 +41,7 @@ pub struct Failure {
 impl Failure {
     /// A failure with this exit code.
     pub fn new(exit: ExitStatus, what: impl Into<String>) -> Self {
-        Self { exit_status: exit, message: what.into(), help: None }
+        Self { exit_status: exit, kind: ErrorKind::Invalid, message: what.into(), help: None }
     }
 
     /// A failure with the exit code [`ExitStatus::Failed`].
@@ -46,6 +52,10 @@ impl Failure {
     /// An invalid command line.
     pub fn usage_error(what: impl Into<String>) -> Self {
         Self::new(ExitStatus::Usage, what)
+    }
+
+    pub(crate) fn with_kind(self, kind: ErrorKind) -> Self {
+        Self { kind, ..self }
     }
 
     /// The advice on what to do next.
@@ -69,7 +79,13 @@ impl fmt::Display for Failure {
 
 impl From<rswarm_client::Error> for Failure {
     fn from(error: rswarm_client::Error) -> Self {
-        Self { exit_status: ExitStatus::Failed, message: error.message, help: error.help }
+        let kind = match error.code {
+            Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Aborted | Code::Unknown => {
+                ErrorKind::Unavailable
+            }
+            _ => ErrorKind::Invalid,
+        };
+        Self { exit_status: ExitStatus::Failed, kind, message: error.message, help: error.help }
     }
 }
 

@@ -18,6 +18,7 @@ mod build;
 mod ca;
 mod completion;
 mod compose;
+mod container_flag;
 mod content;
 pub mod context;
 mod cron;
@@ -53,6 +54,7 @@ mod service;
 mod stack;
 pub mod start;
 mod status;
+mod sync;
 mod task;
 mod up;
 mod update;
@@ -75,6 +77,7 @@ pub mod for_ui {
 
 pub use node::ls::LISTING as NODES;
 pub use service::ls::LISTING as SERVICES;
+pub use stack::unattended;
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -116,6 +119,8 @@ pub enum Command {
     Node(node::NodeCommand),
     #[command(subcommand)]
     Service(service::ServiceCommand),
+    #[command(subcommand)]
+    Sync(sync::SyncCommand),
     #[command(subcommand)]
     Cron(cron::CronCommand),
     #[command(subcommand)]
@@ -193,6 +198,9 @@ impl Command {
             Self::Network(network) => matches!(network, Network::Ls(_) | Network::Inspect(_)),
             Self::Http(command) => matches!(command, Http::Ls(_) | Http::Why(_)),
             Self::Inspect(_) => true,
+            Self::Sync(command) => {
+                matches!(command, sync::SyncCommand::Ls(_) | sync::SyncCommand::Inspect(_))
+            }
             Self::Cron(command) => {
                 matches!(command, cron::CronCommand::Ls(_) | cron::CronCommand::Inspect(_))
             }
@@ -231,6 +239,7 @@ impl Command {
             Self::Version(command) => Box::pin(command.run(cx)),
             Self::Node(command) => Box::pin(command.run(cx)),
             Self::Service(command) => Box::pin(command.run(cx)),
+            Self::Sync(command) => Box::pin(command.run(cx)),
             Self::Cron(command) => Box::pin(command.run(cx)),
             Self::Stack(command) => Box::pin(command.run(cx)),
             Self::Up(command) => Box::pin(command.run(cx)),

@@ -8,7 +8,7 @@ use rswarm::config::Flags;
 use rswarm_bench as bench;
 use rswarm_chaos::command::{drill, lab, sim};
 use rswarm_cli::remote::dial_stdio;
-use rswarm_cli::run_without_daemon;
+use rswarm_cli::{run_without_daemon, unattended};
 use rswarm_demo::Demo;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -43,6 +43,8 @@ pub fn dispatch() -> Option<ExitCode> {
     let dispatched = dispatched.or_else(rswarm_demo::stamp::dispatch).or_else(bench::exec::floor::dispatch);
     let dispatched = dispatched.or_else(rswarm::gateway::process::dispatch).or_else(bench::gateway::dispatch);
     let dispatched = dispatched.or_else(rswarm::backups::child::dispatch);
+    let dispatched =
+        dispatched.or_else(|| rswarm::sync::source::dispatch(unattended::discover, unattended::prepare));
     dispatched.or_else(rswarm::systemd::dispatch).or_else(dial_stdio::run_if_named_docker)
 }
 

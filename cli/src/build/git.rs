@@ -50,7 +50,9 @@ impl GitSource<'_> {
     /// Returns the files, which exist until the temporary directory is dropped.
     pub async fn check_out(&self) -> Result<(TempDir, Directory)> {
         let private = fs::Permissions::from_mode(0o700);
-        let temp = tempfile::Builder::new().prefix("rswarm-git-").permissions(private).tempdir()?;
+        let temp = tempfile::Builder::new().prefix("rswarm-git-").permissions(private).tempdir();
+        let temp =
+            temp.context("a Git URL in a build needs a temporary directory, and does not work in a sync")?;
         let files =
             self.check_out_in(temp.path()).await.with_context(|| format!("cannot fetch {}", self.name()))?;
         Ok((temp, files))

@@ -29,12 +29,19 @@ impl Target {
         Self { address, namespace, context, remote: OnceCell::new() }
     }
 
+    /// A target for a process that inherits its only connection, or has none.
+    pub(crate) fn with_connection(connection: Option<Connection>) -> Self {
+        let connection =
+            connection.ok_or_else(|| Error::new(Code::Unavailable, "no connection to the daemon"));
+        Self { remote: connection.into(), ..Self::new(DaemonAddress::Unix(Default::default()), None, None) }
+    }
+
     pub(crate) async fn connect(&self) -> Result<Connection, Error> {
         // Boxed, because every command's future would otherwise contain this one.
         let open = || Box::pin(async { self.open().await.map_err(into_client_error) });
         match self.address {
             // A local daemon may have been started since the last attempt.
-            DaemonAddress::Unix(_) => open().await,
+            DaemonAddress::Unix(_) if !self.remote.initialized() => open().await,
             _ => self.remote.get_or_init(open).await.clone(),
         }
     }

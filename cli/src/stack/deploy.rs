@@ -14,8 +14,10 @@ use crate::service::results::finish;
 use crate::service::{anonymous, wait};
 use crate::{Context, IntoMessage, pb};
 use anyhow::{Context as _, Result};
+use clap::{Args as _, FromArgMatches as _};
 use rswarm_control::admission::limit_created_paths;
 use rswarm_formats::files::Declared;
+use rswarm_formats::files::repository::PrepareOptions;
 use rswarm_proto::v1::planned_request::What;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -60,6 +62,17 @@ pub struct DeployOptions {
     dry: DryRun,
     #[command(flatten)]
     pub(crate) wait: wait::WaitOptions,
+    #[arg(skip)]
+    is_sync: bool,
+}
+
+impl DeployOptions {
+    pub(super) fn for_sync(stack: &PrepareOptions) -> Result<Self> {
+        let args = ["deploy", "--quiet", "--resolve-image=changed"];
+        let args = args.into_iter().chain(stack.dry_run.then_some("--dry-run"));
+        let matches = Self::augment_args(clap::Command::default()).try_get_matches_from(args)?;
+        Ok(Self { build: stack.build, is_sync: true, ..Self::from_arg_matches(&matches)? })
+    }
 }
 
 impl Deploy {
@@ -78,15 +91,30 @@ impl Deploy {
 /// Applies the files as the stack `name`, and waits for its services. `--build` overrides `policy`.
 pub async fn deploy(
     cx: &mut Context,
-    mut source: ProjectSource,
+    source: ProjectSource,
     name: &str,
     mode: DeployMode,
     policy: BuildPolicy,
     options: &DeployOptions,
 ) -> Result<()> {
+    deploy_or_prepare(cx, source, name, mode, policy, options).await.map(drop)
+}
+
+/// Like [`deploy`]. With [`DeployOptions::for_sync`], returns the request instead of sending it.
+pub(super) async fn deploy_or_prepare(
+    cx: &mut Context,
+    mut source: ProjectSource,
+    name: &str,
+    mode: DeployMode,
+    policy: BuildPolicy,
+    options: &DeployOptions,
+) -> Result<Option<pb::DeclaredSet>> {
     let what = || format!("cannot deploy `{name}`");
     let first = source.read(name)?;
     let mut deployed = find_deployed(cx, &mut source, name, &first, &mode).await.with_context(what)?;
+    if options.is_sync {
+        source.inherit_file_metadata(name, &deployed.content_files());
+    }
     let mut declared = source.load_declared(cx, name)?;
     if let Some(unknown) = mode.selected_services.iter().find(|name| !declared.services.contains_key(*name)) {
         return Err(no_such_service(name, unknown, declared.services.keys().chain(&declared.disabled)).into());
@@ -133,7 +161,7 @@ pub async fn deploy(
         anonymous::warn_of_takeover(cx, &mut client, &names).await?;
         let specs = declared.services.values().map(|service| &service.spec);
         // A laptop's files say nothing about the nodes, so assume that the paths are meant to exist.
-        let is_remote = cx.is_remote();
+        let is_remote = cx.is_remote() || options.is_sync;
         cx.print_warnings(&limit_created_paths(specs, &mut declared.create_paths, |path| {
             is_remote || Path::new(path).exists()
         }))?;
@@ -143,6 +171,9 @@ pub async fn deploy(
         request(&mut client, name, source.format_file_names(), declared, mode, resolve_image).await;
     let declared_set =
         pb::DeclaredSet { abandon_data: options.abandon_data, ..declared_set.with_context(what)? };
+    if options.is_sync {
+        return Ok(Some(declared_set));
+    }
     let submit = async {
         if options.dry.is_enabled() {
             return options
@@ -156,7 +187,7 @@ pub async fn deploy(
     };
     match submit.await {
         Err(error) => return Err(builds.explain(&mut client, error).await),
-        Ok(()) if options.dry.is_enabled() => return Ok(()),
+        Ok(()) if options.dry.is_enabled() => return Ok(None),
         Ok(()) => {}
     }
     if !is_compose {
@@ -167,7 +198,7 @@ pub async fn deploy(
     {
         writeln!(cx.err, "{}", builtin.next_step(name))?;
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Fetches what earlier deployments left for relative mounts, and makes later reads of `source` use it. `declared` is

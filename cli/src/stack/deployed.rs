@@ -4,7 +4,7 @@
 use crate::content::list;
 use crate::{Client, Failure, IntoMessage, pb};
 use anyhow::Result;
-use rswarm_control::model::{ContentKind, Mount, ServiceSpec, Upload};
+use rswarm_control::model::{ContentFile, ContentKind, Mount, ServiceSpec, Upload};
 use rswarm_control::uploads;
 use rswarm_formats::files::{Declared, ExistingObjects, MOUNTED_FILE_LABEL, MountedPath};
 use rswarm_system::paths::PathSample;
@@ -74,6 +74,12 @@ impl DeployedState {
             }
         }
         Ok(deployed)
+    }
+
+    /// The configs and secrets that the stack's containers mount.
+    pub(super) fn content_files(&self) -> Vec<&ContentFile> {
+        let containers = self.services.iter().flat_map(|service| &service.task.containers);
+        containers.flat_map(|it| it.options.configs.iter().chain(&it.options.secrets)).collect()
     }
 
     /// For a path that the project mounts read-only: whether its volume has another writer or contains written files.

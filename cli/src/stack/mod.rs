@@ -8,6 +8,7 @@ pub mod config;
 pub mod cron_jobs;
 pub mod deploy;
 mod deployed;
+mod discovery;
 pub mod history;
 pub mod ls;
 pub mod project;
@@ -18,6 +19,7 @@ pub mod rm;
 mod scan;
 pub mod short_names;
 pub mod source;
+pub mod unattended;
 mod upload;
 pub mod volumes;
 

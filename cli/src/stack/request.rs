@@ -9,6 +9,7 @@ use rswarm_control::admission::{ContentSpec, DeclaredService, DeclaredSet};
 use rswarm_control::model::{ComposeProject, ContentKind, HOST_NETWORK};
 use rswarm_formats::draft::{ContentDraft, ServiceDraft};
 use rswarm_formats::files::Declared;
+use rswarm_formats::files::repository::ErrorKind;
 use std::collections::BTreeSet;
 use tonic::Code;
 
@@ -40,7 +41,7 @@ pub struct DeployMode {
 
 /// The apply set that the files declare, without its secrets and configs.
 pub fn set(owner: &str, origin: String, declared: Declared, mode: DeployMode) -> DeclaredSet {
-    let Declared { services, networks, disabled, create_paths, cron_jobs, backups, .. } = declared;
+    let Declared { services, networks, disabled, create_paths, cron_jobs, backups, autoscale, .. } = declared;
     let is_recreated = |name: &&String| {
         mode.force_recreate && (mode.selected_services.is_empty() || mode.selected_services.contains(*name))
     };
@@ -54,6 +55,7 @@ pub fn set(owner: &str, origin: String, declared: Declared, mode: DeployMode) ->
         services: services.into_values().map(service).collect(),
         cron_jobs,
         backups,
+        autoscale,
         prune: mode.prune,
         // Swarm treats services of inactive profiles as absent from the files.
         keep: if mode.compose_project.is_some() { disabled } else { BTreeSet::new() },
@@ -113,7 +115,7 @@ pub(super) async fn check_external(
         known.extend(names.into_iter().map(|name| (kind, name)));
     }
     match missing_external_failure(external, &known) {
-        Some(failure) => Err(failure.into()),
+        Some(failure) => Err(failure.with_kind(ErrorKind::MissingExternal).into()),
         None => Ok(()),
     }
 }

@@ -7,6 +7,7 @@ use super::project::{self, Variables};
 use crate::Failure;
 use crate::context::{Color, Context};
 use anyhow::{Context as _, Result};
+use rswarm_control::model::ContentFile;
 use rswarm_formats::compose::{self, LoadResult, Project, load};
 use rswarm_formats::files::{Declared, Diagnostic, ExistingObjects, Files, LocalPath, Outcome, ReadResult};
 use rswarm_system::manifest::is_placeholder;
@@ -29,10 +30,10 @@ const STDIN_NAME: &str = "-";
 pub struct FileOptions {
     /// Read variables from this file instead of `.env` (repeatable)
     #[arg(long = "env-file", value_name = "FILE")]
-    env_files: Vec<PathBuf>,
+    pub(super) env_files: Vec<PathBuf>,
     /// Enable a profile, or `*` for all (repeatable)
     #[arg(long = "profile", value_name = "PROFILE")]
-    profiles: Vec<String>,
+    pub(super) profiles: Vec<String>,
     /// Use a built-in stack; any Compose files given are merged into it
     #[arg(long, value_enum, value_name = "NAME")]
     pub(super) builtin: Option<BuiltinStack>,
@@ -57,6 +58,16 @@ impl ProjectSource {
     pub fn open(named: &[PathBuf], options: &FileOptions) -> Result<Self> {
         let cwd = std::env::current_dir().context("cannot find the current directory")?;
         Self::find(named, options, &process_environment(), cwd)
+    }
+
+    /// Reads the project in a `directory` of the checkout at `root`, without this process's variables.
+    pub(super) fn in_checkout(
+        named: &[PathBuf],
+        options: &FileOptions,
+        root: &Path,
+        directory: PathBuf,
+    ) -> Result<Self> {
+        Ok(Self { working_dir: root.to_owned(), ..Self::find(named, options, &Variables::new(), directory)? })
     }
 
     fn find(named: &[PathBuf], options: &FileOptions, environment: &Variables, cwd: PathBuf) -> Result<Self> {
@@ -212,6 +223,28 @@ impl ProjectSource {
     /// Makes later loads take these existing cluster objects into account.
     pub fn set_existing(&mut self, existing: ExistingObjects) {
         self.files.existing = existing;
+    }
+
+    /// Gives mounted files the owners and permissions of their `deployed` copies. Git stores only the executable bit.
+    pub(super) fn inherit_file_metadata(&mut self, stack: &str, deployed: &[&ContentFile]) {
+        for (path, local) in &mut self.files.local_paths {
+            let name = compose::content_name(&format!("{stack}_"), path);
+            if let LocalPath::File { mode, uid, gid } = local
+                && let Some(former) = deployed.iter().find(|file| file.name == name)
+            {
+                (*uid, *gid) = (former.uid, former.gid);
+                *mode = match (former.mode & 0o100 != 0, *mode & 0o100 != 0) {
+                    (false, true) => former.mode | ((former.mode & 0o444) >> 2),
+                    (true, false) => former.mode & !0o111,
+                    _ => former.mode,
+                };
+            }
+        }
+    }
+
+    /// The canonical paths of the files that have been read.
+    pub(super) fn loaded_files(&self) -> impl Iterator<Item = PathBuf> {
+        self.files.contents.keys().filter_map(|name| self.directory.join(name).canonicalize().ok())
     }
 
     /// The value of a variable in the environment or the env files.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-const CRATES: [&str; 16] = [
+const CRATES: [&str; 17] = [
     "backup",
     "control",
     "raft",
@@ -12,6 +12,7 @@ const CRATES: [&str; 16] = [
     "containers",
     "client",
     "formats",
+    "git",
     "cli",
     "ui",
     "metrics",

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const FOLDERS: &str = "backup bench builder chaos-tests cli client containers control daemon docker-api formats fuzz gateway metrics \
-    netoverlay node packages proto raft routes system testing ui";
+const FOLDERS: &str = "backup bench builder chaos-tests cli client containers control daemon docker-api formats fuzz gateway git \
+    metrics netoverlay node packages proto raft routes system testing ui";
 
 /// Private terms that have no ordinary meaning here, each with its replacement.
 const TERMS: &[(&str, &str)] = &[

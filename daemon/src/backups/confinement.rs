@@ -1,5 +1,5 @@
 //! Confines a backup process. It keeps no privileges, sees no files except copies of the resolver's configuration, and
-//! can open network connections only if its repository is in S3.
+//! can open network connections only if its repository is in S3. The processes of syncs use the same steps.
 
 use crate::gateway::process::unprivileged_uid;
 use crate::gateway::sandbox::{allow, apply_seccomp_with, argument_equals};
@@ -11,7 +11,8 @@ use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_string, fsmount, fsopen,
 };
 use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities, set_no_new_privs};
-use serde_json::json;
+use serde_json::{Value, json};
+use std::ffi::OsString;
 use std::fs;
 
 /// The UID and GID of backup processes, which belong to no account.
@@ -19,23 +20,41 @@ const BACKUP_UID: u32 = 64_936;
 const NICENESS: i32 = 10;
 /// Makes the kernel kill a backup rather than a task when memory runs out.
 const OOM_SCORE_ADJUSTMENT: &str = "1000";
-const RESOLVER_FILES: [&str; 3] = ["/etc/resolv.conf", "/etc/hosts", "/etc/nsswitch.conf"];
+const INHERITED_VARIABLES: &str = "ALL_PROXY HTTPS_PROXY HTTP_PROXY NO_PROXY all_proxy https_proxy http_proxy no_proxy \
+    SSL_CERT_DIR SSL_CERT_FILE RSWARM_LAB_INTERNET";
+pub(crate) const RESOLVER_FILES: [&str; 3] = ["/etc/resolv.conf", "/etc/hosts", "/etc/nsswitch.conf"];
 /// The system calls of the C library's resolver, beyond those of a gateway.
 const NETWORK_SYSCALLS: &str = "newfstatat openat sendmmsg stat statx uname";
 const FIONREAD: u64 = 0x541b;
 /// The type of the socket pair that Tokio creates. Datagram sockets could be reconnected to abstract addresses.
-const STREAM_PAIR: u64 = (libc::SOCK_STREAM | libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC) as u64;
+pub(crate) const STREAM_PAIR: u64 = (libc::SOCK_STREAM | libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC) as u64;
 
 /// This must happen before the process starts threads.
 pub(super) fn confine(needs_network: bool) -> Result<()> {
+    isolate_process(BACKUP_UID, &RESOLVER_FILES, || Ok(()))?;
+    apply_seccomp_with(if needs_network { network_rules() } else { Vec::new() }, true)
+}
+
+/// The daemon's settings for proxies and CA certificates.
+pub(crate) fn inherited_variables() -> impl Iterator<Item = (&'static str, OsString)> {
+    INHERITED_VARIABLES.split_whitespace().filter_map(|name| Some((name, std::env::var_os(name)?)))
+}
+
+/// Drops all privileges, in a root directory with only copies of `etc_files` and what `populate` creates.
+pub(crate) fn isolate_process(
+    uid: u32,
+    etc_files: &[&str],
+    populate: impl FnOnce() -> Result<()>,
+) -> Result<()> {
     // Neither setting affects safety, and the first fails if the daemon's priority is even lower.
     let _ = rustix::process::setpriority_process(None, NICENESS);
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJUSTMENT);
     // Core dumps would contain credentials. This fails only if they are disabled already.
     let _ = setrlimit(Resource::RLIMIT_CORE, 1, 1);
 
-    let user = unprivileged_uid(BACKUP_UID);
-    enter_empty_root().context("cannot change its root directory")?;
+    let user = unprivileged_uid(uid);
+    enter_empty_root(etc_files).context("cannot change its root directory")?;
+    populate()?;
     if let Some(user) = user {
         setgroups(&[])?;
         setgid(Gid::from_raw(user))?;
@@ -44,21 +63,23 @@ pub(super) fn confine(needs_network: bool) -> Result<()> {
     // In a user namespace with a single UID, the process is still root.
     let none = CapabilitySet::empty();
     set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })?;
-    set_no_new_privs(true)?;
+    Ok(set_no_new_privs(true)?)
+}
 
-    let network = vec![
+/// The seccomp rules for a client of Internet servers.
+pub(crate) fn network_rules() -> Vec<Value> {
+    vec![
         allow(NETWORK_SYSCALLS, json!([])),
         allow("socket", argument_equals(0, libc::AF_INET as u64)),
         allow("socket", argument_equals(0, libc::AF_INET6 as u64)),
         allow("ioctl", argument_equals(1, FIONREAD)),
         allow("socketpair", argument_equals(1, STREAM_PAIR)),
-    ];
-    apply_seccomp_with(if needs_network { network } else { Vec::new() }, true)
+    ]
 }
 
 /// Changes the root to a tmpfs that is mounted nowhere, and so disappears with the process.
-fn enter_empty_root() -> Result<()> {
-    let files = RESOLVER_FILES.map(|path| (path, fs::read(path).unwrap_or_default()));
+fn enter_empty_root(etc_files: &[&str]) -> Result<()> {
+    let files = Vec::from_iter(etc_files.iter().map(|path| (path, fs::read(path).unwrap_or_default())));
     let tmpfs = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_set_string(&tmpfs, "mode", "755")?;
     fsconfig_create(&tmpfs)?;

@@ -2,7 +2,7 @@
 //! parses them. The daemon reads and writes the files of volumes, and performs the child's requests to other nodes.
 
 pub mod child;
-mod confinement;
+pub(crate) mod confinement;
 mod files;
 mod process;
 mod protocol;

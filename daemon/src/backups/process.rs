@@ -1,5 +1,6 @@
 //! Starts and supervises a backup process, and exchanges the files of a snapshot with it.
 
+use super::confinement::inherited_variables;
 use super::protocol::{self, CANCEL_GRACE, COMMAND, Frame, Job, Outcome, Output};
 use super::store_client::StoreClient;
 use crate::{background, volume_wire};
@@ -20,8 +21,6 @@ use tokio_util::task::AbortOnDropHandle;
 /// Receives the bytes that are done, and their total, which is 0 if it is unknown.
 pub type Progress = Arc<dyn Fn(u64, u64) + Send + Sync>;
 
-const INHERITED_VARIABLES: &str = "ALL_PROXY HTTPS_PROXY HTTP_PROXY NO_PROXY all_proxy https_proxy http_proxy no_proxy \
-    SSL_CERT_DIR SSL_CERT_FILE RSWARM_LAB_INTERNET";
 const ERROR_CHARS_MAX: usize = 600;
 /// A download checks the free space after this many messages, because a snapshot's stated size is untrusted.
 const SPACE_CHECK_FRAMES: u64 = 64;
@@ -47,7 +46,7 @@ pub(super) async fn run_job(
         .arg0("rswarm")
         .arg(COMMAND)
         .env_clear()
-        .envs(INHERITED_VARIABLES.split_whitespace().filter_map(|name| Some((name, std::env::var_os(name)?))))
+        .envs(inherited_variables())
         .stdin(OwnedFd::from(input))
         .stdout(OwnedFd::from(output))
         .process_group(0)

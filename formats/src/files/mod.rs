@@ -1,6 +1,7 @@
 //! Whole files that declare a set of objects. Each format has a function from [`Files`] to [`Declared`].
 
 pub mod build;
+pub mod repository;
 
 use crate::draft::{ContentDraft, ServiceDraft};
 use crate::note::FieldPath;
@@ -92,6 +93,8 @@ pub struct Declared {
     pub name: Option<String>,
     /// The services, by name.
     pub services: BTreeMap<String, ServiceDraft>,
+    /// The autoscaling policies, by service.
+    pub autoscale: BTreeMap<String, rswarm_control::model::AutoscalePolicy>,
     /// The cron jobs, by name. The entry of `services` with that name is the template of the runs.
     pub cron_jobs: BTreeMap<String, CronSpec>,
     /// The backup policies, by volume.
@@ -129,6 +132,7 @@ impl Declared {
             next.extend(service.spec.depends_on.keys().filter(|_| has_dependencies).cloned());
             self.services.insert(name, service);
         }
+        self.autoscale.retain(|name, _| self.services.contains_key(name));
         self.cron_jobs.retain(|name, _| self.services.contains_key(name));
         self.backups.retain(|volume, _| {
             let mounts = |service: &ServiceDraft| service.spec.task.volumes().any(|name| name == volume);

@@ -5,6 +5,7 @@
 
 mod api_socket;
 mod attachments;
+mod autoscale;
 mod backup;
 mod build;
 mod build_secrets;
@@ -16,6 +17,7 @@ mod depends_on;
 mod deploy;
 mod elsewhere;
 mod env;
+mod hooks;
 mod http;
 mod limits;
 mod mounts;
@@ -29,6 +31,8 @@ mod ports;
 mod privileges;
 mod schedule;
 mod service;
+mod sidecars;
+mod strategy;
 mod table;
 
 use super::{LoadResult, Options, Project, load};
@@ -39,6 +43,7 @@ use names::sanitize_for_display;
 pub use names::service_name;
 use objects::Objects;
 use path_layout::Layout;
+pub use path_names::content_name;
 use rswarm_control::model::{Condition, ContentKind, dependency_order, find_cycle_through};
 use service::Draft;
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,6 +113,7 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
         }
     }
     link_services(&mut drafts);
+    let members = sidecars::link(&services, &mut drafts);
     let waits = |key: &str| drafts.get(key).map(|draft| &draft.depends_on);
     let (_, stuck) = dependency_order(&drafts.iter().map(|(key, draft)| (*key, &draft.depends_on)).collect());
     let mut stuck = services.iter().filter(|(key, _)| stuck.binary_search(key).is_ok());
@@ -146,6 +152,7 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
                 (false, false) => at.reject("cannot build here; use `rswarm up`, or set `image`"),
             }
         }
+        let autoscale = autoscale::parse_policy(from, &draft);
         let cron = draft.cron.as_ref().map(|cron| cron.spec.clone());
         let service = draft.finish(from, key);
         if let Some(other) = names.insert(service.spec.name.clone(), key) {
@@ -156,11 +163,14 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
         }
         if scope.error_count() == before && !rejected.contains(key) {
             let kind = if cron.is_some() { "cron job" } else { "service" };
+            let kind = if sidecars::owner_key(from).is_some() { "container" } else { kind };
             from.record_declared(format!("{kind} {}", service.spec.name));
+            declared.autoscale.extend(autoscale.map(|policy| (service.spec.name.clone(), policy)));
             declared.cron_jobs.extend(cron.map(|cron| (service.spec.name.clone(), cron)));
             declared.services.insert(service.spec.name.clone(), service);
         }
     }
+    sidecars::merge(&members, &mut declared.services);
     declared.contents = contents.into_values().collect();
     backup::add_policies(&top, &objects, &mut declared);
     let mut keys = BTreeMap::new();
@@ -256,10 +266,12 @@ pub fn keys() -> Vec<KnownKey> {
         documented_keys("services.*.logging.", &[container::LOGGING_KEYS]),
         documented_keys("services.*.networks.*.", &[attachments::NETWORK_KEYS]),
         documented_keys("services.*.ports.*.", &[ports::PORT_KEYS]),
+        documented_keys("services.*.post_start.*.", &[hooks::HOOK_KEYS]),
         documented_keys("services.*.volumes.*.", &[mounts::MOUNT_KEYS]),
         documented_keys("services.*.volumes.*.bind.", &[mounts::BIND_KEYS]),
         documented_keys("services.*.volumes.*.tmpfs.", &[mounts::TMPFS_KEYS]),
         documented_keys("services.*.volumes.*.volume.", &[mounts::VOLUME_KEYS]),
+        documented_keys("services.*.x-autoscale.", &[autoscale::POLICY_KEYS]),
         documented_keys("services.*.x-cron.", &[cron::CRON_KEYS]),
         documented_keys("volumes.*.x-backup.", &[backup::BACKUP_KEYS]),
     ]

@@ -1,0 +1,118 @@
+//! Finds the stacks in a checkout of a repository.
+
+use super::project::COMPOSE_FILE_NAMES;
+use super::source::{FileOptions, ProjectSource};
+use crate::Context;
+use anyhow::{Context as _, Result, anyhow, ensure};
+use rswarm_formats::files::repository::{Layout, StackSource};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+/// Takes precedence, because a Compose file beside it is usually for development.
+const STACK_FILE_NAME: &str = "docker-stack.yml";
+const STACKS_MAX: usize = 500;
+
+/// Lists the stacks in the order of their paths. `describe` formats the error of a single stack.
+pub(super) fn find_stacks(
+    cx: &mut Context,
+    root: &Path,
+    layout: &Layout,
+    describe: fn(anyhow::Error) -> String,
+) -> Result<Vec<StackSource>> {
+    let candidates = find_directories(root, layout)?;
+    let (mut stacks, mut included) = (Vec::<StackSource>::new(), BTreeSet::new());
+    for (path, main_file) in &candidates {
+        if main_file.canonicalize().is_ok_and(|file| file.starts_with(path) && included.contains(&file)) {
+            continue;
+        }
+        let directory = path.strip_prefix(root)?.to_string_lossy();
+        let directory = if directory.is_empty() { ".".to_owned() } else { directory.into_owned() };
+        let is_broken_parent =
+            |it: &&StackSource| it.name.is_err() && path.starts_with(root.join(&it.directory));
+        let name = match stacks.iter().find(is_broken_parent) {
+            Some(parent) => {
+                Err(anyhow!("fix the stack in `{}` first, which may include it", parent.directory))
+            }
+            None => open_stack(root, &directory, layout).and_then(|mut source| {
+                let name = source.name(cx)?;
+                if candidates.iter().any(|(other, _)| other != path && other.starts_with(path)) {
+                    source.set_name(&name);
+                    source.load(cx)?;
+                    included.extend(source.loaded_files().filter(|file| file.starts_with(path)));
+                }
+                Ok(name)
+            }),
+        };
+        stacks.push(StackSource { directory, name: name.map_err(describe) });
+    }
+    Ok(stacks.iter().map(|stack| reject_duplicate(stack, &stacks)).collect())
+}
+
+/// Reads the Compose files of the stack in `directory`.
+pub(super) fn open_stack(root: &Path, directory: &str, layout: &Layout) -> Result<ProjectSource> {
+    let path: PathBuf = root.join(directory).components().collect();
+    let main_file = find_main_file(&path, layout).with_context(|| format!("`{directory}` has no stack"))?;
+    let paths = |names: &[String]| Vec::from_iter(names.iter().map(PathBuf::from));
+    let mut named = paths(&layout.files);
+    // The search of `rswarm up` would skip a dangling link, and continue in the parent directory.
+    if named.is_empty() && (main_file.ends_with(STACK_FILE_NAME) || !main_file.is_file()) {
+        named.push(main_file);
+    }
+    let options =
+        FileOptions { env_files: paths(&layout.env_files), profiles: layout.profiles.clone(), builtin: None };
+    ProjectSource::in_checkout(&named, &options, root, path)
+}
+
+/// The directories that have a Compose file, each with that file. Hidden directories and links are not searched.
+fn find_directories(root: &Path, layout: &Layout) -> Result<BTreeSet<(PathBuf, PathBuf)>> {
+    let wanted = if layout.path.is_empty() { "." } else { &layout.path };
+    let start = root.join(wanted.trim_start_matches('/')).canonicalize();
+    let start = start.and_then(|start| start.read_dir().map(|_| start));
+    let start = start.with_context(|| format!("cannot read the path `{wanted}` in the repository"))?;
+    ensure!(start.starts_with(root), "the path `{wanted}` is outside the repository");
+    let (mut found, mut next) = (BTreeSet::new(), vec![start]);
+    while let Some(directory) = next.pop() {
+        let entries = match directory.read_dir() {
+            // A submodule.
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => continue,
+            entries => entries?,
+        };
+        for entry in entries {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() && !entry.file_name().as_encoded_bytes().starts_with(b".") {
+                next.push(entry.path());
+            }
+        }
+        found.extend(find_main_file(&directory, layout).map(|file| (directory, file)));
+    }
+    let file = layout.files.first().map_or("Compose file", String::as_str);
+    ensure!(
+        !found.is_empty(),
+        "the path `{wanted}` in the repository has no {file}; check --path and --file"
+    );
+    ensure!(
+        found.len() <= STACKS_MAX,
+        "the repository has more than {STACKS_MAX} stacks; select some with --path"
+    );
+    Ok(found)
+}
+
+fn find_main_file(directory: &Path, layout: &Layout) -> Option<PathBuf> {
+    let find = |name: &str| Some(directory.join(name)).filter(|path| path.symlink_metadata().is_ok());
+    match layout.files.first() {
+        Some(name) => find(name),
+        None => [STACK_FILE_NAME].into_iter().chain(COMPOSE_FILE_NAMES).find_map(find),
+    }
+}
+
+fn reject_duplicate(stack: &StackSource, all: &[StackSource]) -> StackSource {
+    let directory = stack.directory.clone();
+    let other = all.iter().find(|other| other.name == stack.name && other.directory != directory);
+    let name = match (&stack.name, other) {
+        (Ok(name), Some(StackSource { directory: other, .. })) => Err(format!(
+            "`{directory}` and `{other}` both define the stack {name}; set `name:` in one of them"
+        )),
+        (name, _) => name.clone(),
+    };
+    StackSource { directory, name }
+}

@@ -1,0 +1,104 @@
+//! Reads the stacks of git repositories. Each operation runs in a new confined process, so the daemon parses neither
+//! git's formats nor Compose files. Dropping a future kills its process.
+
+mod child;
+mod process;
+mod protocol;
+mod sandbox;
+
+pub use child::dispatch;
+pub use rswarm_formats::files::repository::{ErrorKind, Layout, PrepareOptions, SourceError, StackSource};
+pub use rswarm_git::{Commit, Head, Remote, Revision};
+
+use process::{run_child, sanitize};
+use prost::Message as _;
+use protocol::Job;
+use rswarm_git::{AllowedSigners, is_object_id};
+use rswarm_proto::v1 as pb;
+use tokio::net::UnixStream;
+
+const WARNINGS_MAX: usize = 50;
+
+/// Starts the processes that read repositories.
+#[derive(Clone, Debug)]
+pub struct Sources {
+    cgroup: String,
+}
+
+/// A stack whose payloads, files and images are in the cluster.
+#[derive(Clone, Debug)]
+pub struct Prepared {
+    /// The request that `stack deploy` would send, with local names. It is as untrusted as any client's.
+    pub set: pb::DeclaredSet,
+    /// The notes and warnings that `stack deploy` would print.
+    pub warnings: Vec<String>,
+}
+
+impl Sources {
+    /// The processes share a cgroup below `cgroup_parent`, which the first one creates.
+    pub fn new(cgroup_parent: &str) -> Self {
+        Self { cgroup: format!("{cgroup_parent}/sync") }
+    }
+
+    /// Finds the newest commit.
+    pub async fn poll(&self, remote: &Remote, revision: &Revision) -> Result<Head, SourceError> {
+        let job = Job::Poll(remote.clone(), revision.clone());
+        let (head, _) = run_child::<Head>(&self.cgroup, job, &[], None).await?;
+        if !is_object_id(&head.object) || !is_object_id(&head.commit) {
+            return Err(ErrorKind::Unavailable.error("the server sent an invalid commit ID"));
+        }
+        Ok(Head { reference: sanitize(&head.reference), ..head })
+    }
+
+    /// Downloads a commit. Unless `allowed_signers` is empty, one of them must have signed it or its tag.
+    pub async fn fetch(
+        &self,
+        remote: &Remote,
+        head: &Head,
+        allowed_signers: &str,
+    ) -> Result<Commit, SourceError> {
+        let job =
+            Job::Fetch { remote: remote.clone(), head: head.clone(), signers: allowed_signers.to_owned() };
+        let (Commit { author, subject, .. }, files) = run_child(&self.cgroup, job, &[], None).await?;
+        Ok(Commit { id: head.commit.clone(), author: sanitize(&author), subject: sanitize(&subject), files })
+    }
+
+    /// Lists a commit's stacks. It is an error if there are none.
+    pub async fn discover(&self, commit: &Commit, layout: &Layout) -> Result<Vec<StackSource>, SourceError> {
+        let job = Job::Discover(layout.clone());
+        let (stacks, _) = run_child::<Vec<StackSource>>(&self.cgroup, job, &commit.files, None).await?;
+        let stacks = stacks.into_iter().map(|StackSource { directory, name }| StackSource {
+            directory: sanitize(&directory),
+            name: name.map(|name| sanitize(&name)).map_err(|error| sanitize(&error)),
+        });
+        Ok(stacks.collect())
+    }
+
+    /// Does what `stack deploy` does before its final request. `api` is a connection with the sync's identity.
+    pub async fn prepare(
+        &self,
+        commit: &Commit,
+        layout: &Layout,
+        options: &PrepareOptions,
+        api: UnixStream,
+    ) -> Result<Prepared, SourceError> {
+        let job = Job::Prepare(layout.clone(), options.clone());
+        let (warnings, set) = run_child::<Vec<String>>(&self.cgroup, job, &commit.files, Some(api)).await?;
+        let set = pb::DeclaredSet::decode(set).map_err(|error| ErrorKind::Invalid.error(error))?;
+        Ok(Prepared {
+            set: pb::DeclaredSet { owner: options.name.clone(), origin: sanitize(&set.origin), ..set },
+            warnings: warnings.iter().take(WARNINGS_MAX).map(|warning| sanitize(warning)).collect(),
+        })
+    }
+
+    /// Kills the remaining processes, and removes their cgroup.
+    pub async fn stop(&self) {
+        let cgroup = self.cgroup.clone();
+        let _ = tokio::task::spawn_blocking(move || sandbox::remove_sync_cgroup(&cgroup)).await;
+    }
+}
+
+/// Checks the text of an SSH `allowed_signers` file.
+pub fn check_allowed_signers(text: &str) -> anyhow::Result<()> {
+    AllowedSigners::parse(text).map(drop)
+}

@@ -1,0 +1,83 @@
+//! Runs a job in a new process, and limits its time and output.
+
+use super::protocol::{COMMAND, Job, MESSAGE_BYTES_MAX, json_line, split_message};
+use crate::backups::confinement::inherited_variables;
+use anyhow::{Context as _, Result, anyhow, ensure};
+use bytes::Bytes;
+use rswarm_formats::files::repository::{ErrorKind, SourceError};
+use serde::de::DeserializeOwned;
+use std::os::fd::OwnedFd;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+use tokio::process::Command;
+
+const TEXT_BYTES_MAX: usize = 2000;
+
+/// Returns the job's result and attachment. The process receives `api` as its standard output.
+pub(super) async fn run_child<T: DeserializeOwned>(
+    cgroup: &str,
+    job: Job,
+    attachment: &[u8],
+    api: Option<UnixStream>,
+) -> Result<(T, Bytes), SourceError> {
+    let (seconds, failure) = match &job {
+        Job::Poll(..) => (20, "the git server did not respond"),
+        Job::Fetch { .. } => (60, "the git server did not send the commit"),
+        Job::Discover(_) => (60, "the Compose files could not be read"),
+        Job::Prepare(_, stack) if stack.build && !stack.dry_run => (3600, "the images were not built"),
+        Job::Prepare(..) => (300, "the stack's files could not be read and uploaded"),
+    };
+    let exchange = exchange_messages(cgroup, &job, attachment, api);
+    let (outcome, attachment) = tokio::time::timeout(Duration::from_secs(seconds), exchange)
+        .await
+        .unwrap_or_else(|_| Err(anyhow!("{failure} within {seconds} s")))
+        .and_then(split_message::<Result<T, SourceError>>)
+        .map_err(|error| ErrorKind::Unavailable.error(sanitize(&format!("{error:#}"))))?;
+    Ok((outcome.map_err(|error| error.kind.error(sanitize(&error.message)))?, attachment))
+}
+
+/// Escapes and shortens text from a process.
+pub(super) fn sanitize(text: &str) -> String {
+    let escaped = rswarm_formats::terminal::escape(text);
+    escaped[..escaped.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
+}
+
+async fn exchange_messages(
+    cgroup: &str,
+    job: &Job,
+    attachment: &[u8],
+    api: Option<UnixStream>,
+) -> Result<Vec<u8>> {
+    let (socket, input) = std::os::unix::net::UnixStream::pair()?;
+    socket.set_nonblocking(true)?;
+    let (mut socket, api) = (UnixStream::from_std(socket)?, api.map(UnixStream::into_std).transpose()?);
+    let mut child = Command::new("/proc/self/exe")
+        .arg0("rswarm")
+        .args([COMMAND, cgroup])
+        .env_clear()
+        // A proxy's URL may contain a password.
+        .envs(inherited_variables().filter(|_| matches!(job, Job::Poll(..) | Job::Fetch { .. })))
+        .stdin(OwnedFd::from(input))
+        .stdout(api.map_or_else(Stdio::null, |api| OwnedFd::from(api).into()))
+        .process_group(0)
+        .kill_on_drop(true)
+        .spawn()
+        .context("cannot start the sync process")?;
+    let (line, mut response) = (json_line(job)?, Vec::new());
+    let exchange = async {
+        socket.write_all(line.as_bytes()).await?;
+        socket.write_all(attachment).await?;
+        socket.shutdown().await?;
+        (&mut socket).take(MESSAGE_BYTES_MAX).read_to_end(&mut response).await
+    };
+    let exchanged = exchange.await;
+    ensure!((response.len() as u64) < MESSAGE_BYTES_MAX, "the result of the sync process is too large");
+    let status = child.wait().await?;
+    ensure!(
+        status.success() && exchanged.is_ok(),
+        "the sync process exited unexpectedly ({status}): check the leader's free memory and its daemon's log"
+    );
+    Ok(response)
+}

@@ -1,0 +1,71 @@
+//! Confines a sync process. It has either network access or the files of a commit, and no privileges. Each function
+//! that confines it must run before it starts threads.
+
+use crate::backups::confinement::{RESOLVER_FILES, STREAM_PAIR, isolate_process, network_rules};
+use crate::gateway::sandbox::{allow, apply_seccomp_with, argument_equals};
+use anyhow::{Context as _, Result};
+use rswarm_shim::cgroup::{Cgroup, CgroupLayout, Limits};
+use rustix::event::{PollFd, PollFlags};
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The UID and GID of sync processes, which belong to no account.
+const SYNC_UID: u32 = 64_935;
+/// For all sync processes of a node together, including their checkouts.
+const MEMORY_BYTES_MAX: u64 = 1 << 30;
+const THREADS_MAX: u64 = 2_048;
+const CGROUP_REMOVE_TIMEOUT: Duration = Duration::from_secs(2);
+const CHECKOUT_SYSCALLS: &str = "faccessat faccessat2 getcwd getdents64 geteuid getuid lstat newfstatat open openat pread64 readlink readlinkat \
+    stat statx uname";
+
+pub(super) fn enter_sync_cgroup(path: &str) -> Result<()> {
+    let cgroup = sync_cgroup(path).context("cgroups are not mounted")?;
+    cgroup.create()?;
+    let limits =
+        Limits { memory_bytes: Some(MEMORY_BYTES_MAX), pids: Some(THREADS_MAX), ..Limits::default() };
+    cgroup.apply_limits(&limits.without_unsupported(&cgroup.missing_controllers()))?;
+    Ok(cgroup.add_current_process(false)?)
+}
+
+pub(super) fn remove_sync_cgroup(path: &str) {
+    let Some(cgroup) = sync_cgroup(path) else { return };
+    cgroup.kill();
+    if let Err(error) = cgroup.remove(CGROUP_REMOVE_TIMEOUT) {
+        tracing::debug!(%error, "cannot remove the sync cgroup");
+    }
+}
+
+pub(super) fn confine_to_network() -> Result<()> {
+    isolate_process(SYNC_UID, &RESOLVER_FILES, || Ok(())).context("cannot confine the sync process")?;
+    finish_confinement(network_rules())
+}
+
+/// Returns the checkout's directory. It is named after the repository, as a stack in it is.
+pub(super) fn confine_to_checkout(files: &[u8], repository_name: &str) -> Result<PathBuf> {
+    let root = Path::new("/").join(Path::new(repository_name).file_name().unwrap_or("repository".as_ref()));
+    let populate = || {
+        std::fs::create_dir_all(&root)?;
+        rswarm_git::check_out(files, &root)
+    };
+    isolate_process(SYNC_UID, &[], populate).context("cannot check out the commit")?;
+    let socket_pairs = allow("socketpair", argument_equals(1, STREAM_PAIR));
+    finish_confinement(vec![allow(CHECKOUT_SYSCALLS, json!([])), socket_pairs])?;
+    Ok(root)
+}
+
+fn finish_confinement(rules: Vec<Value>) -> Result<()> {
+    apply_seccomp_with(rules, true)?;
+    // The daemon enforces the timeouts, so the process must not outlive it. A hangup is reported without being requested.
+    std::thread::Builder::new().spawn(|| {
+        let daemon = std::io::stdin();
+        let mut watched = [PollFd::new(&daemon, PollFlags::empty())];
+        let _ = rustix::io::retry_on_intr(|| rustix::event::poll(&mut watched, None));
+        std::process::exit(1);
+    })?;
+    Ok(())
+}
+
+fn sync_cgroup(path: &str) -> Option<Cgroup> {
+    Some(Cgroup { layout: CgroupLayout::detect(Path::new("/sys/fs/cgroup"))?, path: path.to_owned() })
+}

@@ -1,0 +1,81 @@
+//! The stacks in a repository, as the daemon and the process that reads their files describe them to each other.
+
+use serde::{Deserialize, Serialize};
+
+/// Where a repository keeps its stacks, and how their files are read.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layout {
+    /// The default name of a stack in the top directory.
+    pub repository_name: String,
+    /// The directory to search; empty for the whole repository.
+    pub path: String,
+    /// The Compose files, relative to each stack's directory; empty for the standard names.
+    pub files: Vec<String>,
+    /// The files that replace `.env`, relative to each stack's directory.
+    pub env_files: Vec<String>,
+    /// The Compose profiles to enable.
+    pub profiles: Vec<String>,
+}
+
+/// A directory that holds a stack.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StackSource {
+    /// The path in the repository, or `.`.
+    pub directory: String,
+    /// The stack's name without a namespace, or the reason why it is unknown.
+    pub name: Result<String, String>,
+}
+
+/// The stack to build a request for.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct PrepareOptions {
+    /// As in [`StackSource`].
+    pub directory: String,
+    /// As in [`StackSource`].
+    pub name: String,
+    /// The namespace of the stack.
+    pub namespace: String,
+    /// Whether to run the `build` sections.
+    pub build: bool,
+    /// Whether the request is for a dry run, which builds nothing.
+    pub dry_run: bool,
+    /// Whether to remove the objects that the files no longer declare.
+    pub prune: bool,
+    /// Whether to deploy as `rswarm up` does, rather than as `stack deploy`.
+    pub is_compose: bool,
+}
+
+/// A failure to read a repository or one of its stacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceError {
+    /// Whether another attempt can succeed.
+    pub kind: ErrorKind,
+    /// The cause and the fix.
+    pub message: String,
+}
+
+/// What has to change before a failed request can succeed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ErrorKind {
+    /// The git server, the token or the cluster.
+    Unavailable,
+    /// The input itself.
+    Invalid,
+    /// An external secret, config, network or volume has to be created.
+    MissingExternal,
+}
+
+impl ErrorKind {
+    /// An error of this kind, with the causes of `error`.
+    pub fn error(self, error: impl std::fmt::Display) -> SourceError {
+        SourceError { kind: self, message: format!("{error:#}") }
+    }
+}
+
+impl std::fmt::Display for SourceError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for SourceError {}
