@@ -177,6 +177,7 @@ pub fn running_report(task: &Task, message: &str) -> Option<Change> {
         health: Health::Unchecked,
         ready: None,
         closed_ports: Default::default(),
+        containers: Vec::new(),
         exposed_port: Default::default(),
         reason: None,
     }))

@@ -5,6 +5,8 @@ use crate::{Client, IntoMessage, pb};
 use anyhow::Result;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use pb::container::State;
+use rswarm_control::TaskId;
+use rswarm_control::model::split_container_name;
 use rswarm_proto::errors::Reason;
 use tonic::{Code, Status};
 
@@ -16,7 +18,8 @@ pub(crate) fn is_without_leader(status: &Status) -> bool {
 /// The ID of the running task on this node that matches `text`.
 pub(crate) async fn find_running_task(client: &mut Client, text: &str) -> Option<String> {
     let listed = client.containers.list_containers(pb::ListContainersRequest::default()).await.ok()?;
-    let running = listed.into_inner().containers.into_iter();
+    let (text, name) = split_container_name(text);
+    let running = listed.into_inner().containers.into_iter().filter(|one| is_selected(one, name));
     let running: Vec<_> =
         running.filter(|one| matches!(one.state(), State::Running | State::Paused)).collect();
     matching_containers(&running, text)
@@ -33,15 +36,14 @@ pub(crate) async fn logs(
     let Ok(listed) = client.containers.list_containers(pb::ListContainersRequest::default()).await else {
         return Ok(None);
     };
-    let pb::ListContainersResponse { containers, hostname, .. } = listed.into_inner();
-    let is_of_service =
-        |one: &&pb::Container| one.name.rsplit_once('.').is_some_and(|(name, _)| name == request.of);
+    let pb::ListContainersResponse { mut containers, hostname, .. } = listed.into_inner();
+    let (of, name) = split_container_name(&request.of);
+    containers.retain(|one| is_selected(one, name));
+    let is_of_service = |one: &&pb::Container| one.name.rsplit_once('.').is_some_and(|(name, _)| name == of);
     let mut chosen: Vec<_> = containers.iter().filter(is_of_service).collect();
     let mut note = None;
     if chosen.is_empty() {
-        chosen.extend(
-            matching_containers(&containers, &request.of).into_iter().max_by_key(|one| one.created_at_ms),
-        );
+        chosen.extend(matching_containers(&containers, of).into_iter().max_by_key(|one| one.created_at_ms));
     } else {
         let text = format!("no leader is reachable from this node; showing only the tasks on {hostname}");
         note = Some(Ok(pb::LogLine { note: text, ..Default::default() }));
@@ -68,6 +70,11 @@ pub(crate) async fn logs(
         false => stream::iter(streams).flatten().boxed(),
     };
     Ok(Some(stream::iter(note).chain(lines).boxed()))
+}
+
+/// Whether a container has this name or, without a name, is the first of its task.
+fn is_selected(container: &pb::Container, name: Option<&str>) -> bool {
+    name.map_or_else(|| container.task.parse::<TaskId>().is_ok(), |name| container.container_name == name)
 }
 
 /// The containers whose task name is `text`, or else the single container whose ID starts with `text`.

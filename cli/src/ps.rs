@@ -155,7 +155,7 @@ fn status(task: &Task, now_ms: u64) -> String {
         "running" => {
             let up = units::humanize_duration(Duration::from_millis(now_ms.saturating_sub(since)));
             let health = health_text(task).map(|text| format!(" {text}")).unwrap_or_default();
-            format!("Up {up}{health}")
+            format!("Up {up}{health}{}", task.container_summary())
         }
         "exited" => {
             let code = task.status.exit_code.map(|code| format!(" ({code})")).unwrap_or_default();

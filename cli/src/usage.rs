@@ -68,7 +68,10 @@ impl NodeUsages {
         let mut reserved: BTreeMap<String, Resources> = BTreeMap::new();
         for task in tasks.iter().filter(|task| task.observed() <= pb::Observed::Running) {
             let one = task.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.reservations);
-            let one = one.map(Resources::from).unwrap_or_default();
+            let group = task.spec.as_ref().filter(|spec| spec.containers.len() > 1);
+            let group = group.and_then(|spec| rswarm_control::model::TaskSpec::try_from(spec.clone()).ok());
+            let one =
+                group.map(|spec| spec.total_reservations()).or(one.map(Resources::from)).unwrap_or_default();
             let sum = reserved.entry(task.node.clone()).or_default();
             sum.nano_cpus = sum.nano_cpus.saturating_add(one.nano_cpus);
             sum.memory_bytes = sum.memory_bytes.saturating_add(one.memory_bytes);

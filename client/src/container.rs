@@ -29,7 +29,23 @@ impl Container {
     /// The container's name: `web.1.` and the task's id, as in Docker. A namespace is separated by a dot, because
     /// Docker's clients take a name with a slash for a link.
     pub fn name(&self) -> String {
-        format!("{}.{}", self.state.name.replace('/', "."), self.state.task)
+        let name = format!("{}.{}", self.state.name.replace('/', "."), self.task_id());
+        if self.is_first() { name } else { format!("{name}.{}", self.state.container_name) }
+    }
+
+    /// The ID of the container's task.
+    pub fn task_id(&self) -> &str {
+        self.state.task.split_once('-').map_or(&self.state.task, |(task, _)| task)
+    }
+
+    /// Whether this is the first container of its task.
+    pub fn is_first(&self) -> bool {
+        self.task_id() == self.state.task
+    }
+
+    /// The number of restarts in place.
+    pub fn restarts(&self) -> u32 {
+        self.state.status.as_ref().map_or(0, |status| status.restarts)
     }
 
     /// Whether it is running or paused.
@@ -59,7 +75,7 @@ impl Container {
     pub fn labels(&self, node: &str) -> BTreeMap<String, String> {
         let mut labels = self.spec().map(|spec| spec.labels.clone()).unwrap_or_default();
         let service = self.task.as_ref().map(|task| task.service.to_string()).unwrap_or_default();
-        labels.extend(swarm_labels(node, &service, &self.state.name, &self.state.task));
+        labels.extend(swarm_labels(node, &service, &self.state.name, self.task_id()));
         if !self.state.owner.is_empty() {
             labels.entry(STACK_LABEL.into()).or_insert_with(|| self.state.owner.clone());
         }

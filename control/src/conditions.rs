@@ -107,7 +107,7 @@ pub fn widest_routes(routes: impl Iterator<Item = Subnet>) -> Vec<Subnet> {
 pub(crate) fn unenforced_limit_warnings(state: &State, service: ServiceId) -> Vec<String> {
     const NODES_MAX: usize = 3;
     let Some(task) = state.service(service).map(|service| &service.spec.task) else { return Vec::new() };
-    if task.resources.limits == Default::default() {
+    if (0..task.containers.len()).all(|index| task.container_resources(index).0 == Default::default()) {
         return Vec::new();
     }
     let nodes = state.nodes().filter(|node| satisfies_constraints(&task.placement, node));

@@ -174,7 +174,8 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
             if is_settled_on(state, service, task) {
                 current.insert(task.slot);
             }
-            progress.last_started_at = progress.last_started_at.max(task.status.running_at);
+            progress.last_started_at =
+                progress.last_started_at.max(task.status.running_at).max(task.status.last_restart_at);
         }
         if task.is_live() && task.is_wanted() && !task.note.is_empty() {
             waiting = waiting.or(Some(task));
@@ -290,7 +291,8 @@ fn last_failure<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>
         })
     };
     let has_failed = |task: &Task| {
-        matches!(task.observed, Observed::Failed | Observed::Rejected | Observed::Completed)
+        (matches!(task.observed, Observed::Failed | Observed::Rejected | Observed::Completed)
+            || task.status.reason == Some(crate::model::TaskReason::Restarting))
             && task.spec_version == service.spec_version
             && !is_done(task)
     };

@@ -113,8 +113,8 @@ fn reserved_share(node: &Node, tasks: &[Arc<Task>]) -> u128 {
     let sum = |of: fn(&Task) -> u64| tasks.iter().map(|task| u128::from(of(task))).sum::<u128>();
     let share = |used: u128, all: u64| (used * 1_000_000).checked_div(u128::from(all)).unwrap_or(0);
     let capacity = node.description.capacity;
-    let cpus = share(sum(|task| task.spec.resources.reservations.nano_cpus), capacity.nano_cpus);
-    cpus.max(share(sum(|task| task.spec.resources.reservations.memory_bytes), capacity.memory_bytes))
+    let cpus = share(sum(|task| task.spec.total_reservations().nano_cpus), capacity.nano_cpus);
+    cpus.max(share(sum(|task| task.spec.total_reservations().memory_bytes), capacity.memory_bytes))
 }
 
 /// The tasks that would be unschedulable if the node with these tasks were lost permanently.

@@ -65,6 +65,46 @@ ids! {
     PayloadId,
 }
 
+/// A container of a task. The first is written as the task's ID, the others as `TASK-INDEX`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ContainerId {
+    /// The container's task.
+    pub task: TaskId,
+    /// The container's position in the task's spec.
+    pub index: u8,
+}
+
+impl TaskId {
+    /// The ID of the container at this position in the task's spec.
+    pub fn container(self, index: usize) -> ContainerId {
+        ContainerId { task: self, index: u8::try_from(index).unwrap_or(u8::MAX) }
+    }
+}
+
+impl fmt::Display for ContainerId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.index {
+            0 => fmt::Display::fmt(&self.task, f),
+            index => write!(f, "{}-{index}", self.task),
+        }
+    }
+}
+
+impl FromStr for ContainerId {
+    type Err = NotAnId;
+
+    fn from_str(text: &str) -> Result<Self, NotAnId> {
+        match text.split_once('-') {
+            None => Ok(Self { task: text.parse()?, index: 0 }),
+            // Each container has exactly one spelling.
+            Some((_, index)) if index.starts_with(['0', '+']) => Err(NotAnId),
+            Some((task, index)) => {
+                Ok(Self { task: task.parse()?, index: index.parse().map_err(|_| NotAnId)? })
+            }
+        }
+    }
+}
+
 /// A manager's Raft member ID. Never reused: a machine that lost its disk gets a new ID, because it may have voted
 /// with the old one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -116,6 +156,17 @@ fn decode(text: &str) -> Result<u64, NotAnId> {
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
+
+    #[test]
+    fn the_first_container_has_the_id_of_its_task() {
+        for (index, text) in [(0, "0000000000007"), (12, "0000000000007-12")] {
+            let id = TaskId(7).container(index);
+            assert_eq!((id.to_string().as_str(), text.parse()), (text, Ok(id)));
+        }
+        for suffix in ["-", "-0", "-01", "-+1", "-256"] {
+            assert_eq!(format!("0000000000007{suffix}").parse::<ContainerId>(), Err(NotAnId));
+        }
+    }
 
     #[test]
     fn ids_print_with_fixed_width_and_parse_back() {

@@ -125,7 +125,7 @@ pub fn mark_private_images(
     let is_allowed = allows_private_images(state, caller, spec);
     for (index, container) in Arc::make_mut(&mut spec.task).containers.iter_mut().enumerate() {
         let is_pinned = container.pinned_image().contains('@');
-        let former = before.and_then(|before| before.task.containers.get(index));
+        let former = before.and_then(|before| before.task.matching_container(index, &container.name));
         container.uses_private_images = match former.filter(|former| has_same_image(former, container)) {
             Some(former) => {
                 let only_restarts = !caller.can(Action::WriteService, namespace_of(&spec.name));
@@ -159,6 +159,9 @@ pub fn submitted_specs<'r, 's>(
     };
     match request {
         Request::By { request, .. } | Request::WithData { request, .. } => submitted_specs(state, request),
+        Request::Batch(steps) => {
+            steps.iter_mut().flat_map(|it| submitted_specs(state, &mut it.request)).collect()
+        }
         Request::CreateService { spec, .. } => vec![(spec, None)],
         Request::UpdateService { service, spec, .. } => {
             let name = find_service(state, service).map(|it| it.spec.name.clone()).unwrap_or_default();

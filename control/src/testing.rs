@@ -175,6 +175,7 @@ impl Testbed {
             health,
             ready,
             closed_ports: Default::default(),
+            containers: Vec::new(),
             exposed_port: Default::default(),
             reason: None,
         }

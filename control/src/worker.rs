@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 mod eviction;
+pub mod group;
 mod message;
 mod volume_exclusion;
 
@@ -145,6 +146,8 @@ pub enum Observation {
     Lost(String),
     /// The task was stopped by its node's shutdown, with this exit code. That is neither a failure nor a completion.
     Interrupted(Option<i32>),
+    /// The status of a started [group](group::Group). It replaces the observations about its start and its checks.
+    Group(Box<group::GroupStatus>),
     /// Nothing is left of the task.
     Gone,
 }
@@ -178,19 +181,24 @@ struct LocalTask {
     should_retry_update: bool,
     /// The task's slot and spec; `None` if the managers have not sent them to this daemon.
     slot_spec: Option<volume_exclusion::SlotSpec>,
+    /// The last [`Observation::Group`].
+    group: Option<Box<group::GroupStatus>>,
 }
 
 /// The parts of a task's spec that can change while it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct LiveConfig {
     resources: TaskResources,
+    /// The resources of the containers after the first.
+    other_resources: Vec<crate::model::ContainerResources>,
     /// The payload IDs of its secrets and configs.
     payload_ids: Vec<PayloadId>,
 }
 
 impl LiveConfig {
     fn from_spec(spec: &TaskSpec) -> Self {
-        Self { resources: spec.resources.clone(), payload_ids: spec.payload_ids().collect() }
+        let other_resources = spec.containers.iter().skip(1).map(|it| it.resources).collect();
+        Self { resources: spec.resources.clone(), other_resources, payload_ids: spec.payload_ids().collect() }
     }
 }
 
@@ -520,6 +528,7 @@ impl LocalTask {
             update_failures: 0,
             should_retry_update: false,
             slot_spec: None,
+            group: None,
         }
     }
 
@@ -530,7 +539,7 @@ impl LocalTask {
         }
         let snapshot = |this: &Self| {
             let text = (this.message.clone(), this.error.clone(), this.warning.clone());
-            (this.observed_state, text, this.pid, this.health, this.is_ready)
+            (this.observed_state, text, this.pid, this.health, this.is_ready, this.group.clone())
         };
         let before = snapshot(self);
         let is_unhealthy = self.stopping_unhealthy;
@@ -610,6 +619,10 @@ impl LocalTask {
                 settle(self, Observed::Running, PendingRequest::Start);
                 self.message.clear();
                 self.pid = Some(pid);
+            }
+            Observation::Group(status) => {
+                settle(self, status.observed(), PendingRequest::Start);
+                self.group = Some(status);
             }
             Observation::Warning(warning) => self.warning = warning,
             Observation::UpdatedInPlace => {
@@ -721,7 +734,7 @@ impl LocalTask {
     }
 
     fn build_report(&self, task: TaskId, node: NodeId) -> Report {
-        Report {
+        let mut report = Report {
             task,
             node,
             observed: self.observed_state,
@@ -734,7 +747,12 @@ impl LocalTask {
             ready: self.is_ready,
             exposed_port: 0,
             closed_ports: Vec::new(),
+            containers: Vec::new(),
+        };
+        if let Some(group) = &self.group {
+            group.add_to(&mut report);
         }
+        report
     }
 }
 

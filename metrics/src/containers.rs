@@ -99,12 +99,17 @@ pub(super) fn add(text: &mut TextEncoder, containers: &Containers, machine: &Mac
         let devices = machine.devices.iter().filter(|device| device.name != "lo");
         let devices =
             devices.map(|device| (root.clone().with("interface", &device.name), of_device(device) as f64));
+        // The containers of a task share their interfaces.
         let each = running
             .iter()
+            .filter(|(_, container, _)| container.is_first())
             .map(|(labels, _, usage)| (labels.clone().with("interface", "eth0"), value(usage) as f64));
         text.add(Counter, name, help, devices.chain(each));
     }
     add_filesystems(text, &root, machine);
+    let restartable = containers.all.iter().filter(|container| container.state.status.is_some());
+    let restarts = restartable.map(|it| (labels(it, &containers.node), f64::from(it.restarts())));
+    text.add(Counter, "rswarm_container_restarts_total", "Restarts in place.", restarts);
     let each = |value: fn(&Container) -> f64| {
         running.iter().map(move |(labels, container, _)| (labels, value(container)))
     };

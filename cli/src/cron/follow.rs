@@ -43,7 +43,10 @@ pub async fn follow(
     };
     let mut reader = LogReader {
         client: client.clone(),
-        request: pb::LogsRequest { of: service.to_string(), ..options.request()? },
+        request: pb::LogsRequest {
+            of: options.container.select_in(&service.to_string()),
+            ..options.request()?
+        },
         printer: options.printer(),
         printed: Positions::default(),
     };

@@ -22,6 +22,8 @@ pub struct Logs {
 /// The options for the output of tasks.
 #[derive(Debug, Default, clap::Args)]
 pub struct LogOptions {
+    #[command(flatten)]
+    pub(crate) container: crate::container_flag::ContainerFlag,
     /// Follow log output
     #[arg(short, long)]
     pub follow: bool,
@@ -99,7 +101,7 @@ impl LogOptions {
         let request = self.request()?;
         let (mut client, mut streams) = (cx.client().await?, Vec::new());
         for of in of {
-            let request = pb::LogsRequest { of: of.clone(), ..request.clone() };
+            let request = pb::LogsRequest { of: self.container.select_in(of), ..request.clone() };
             let what = move || format!("cannot read the logs of `{of}`");
             let stream = match client.control.logs(request.clone()).await {
                 Ok(stream) => stream.into_inner().boxed(),

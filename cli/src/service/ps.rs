@@ -159,7 +159,7 @@ async fn fetch_task_usage(client: &mut Client, tasks: &[Task]) -> UsageByTask {
 }
 
 fn with_usage(row: Struct, task: &Task, used: Option<&pb::Used>) -> Struct {
-    let reserved = task.spec.resources.reservations;
+    let reserved = task.spec.total_reservations();
     let of = |text: fn(&pb::Used) -> String| used.map_or("--".to_owned(), text);
     row.with("ReservedCPUs", units::format_cpus(reserved.nano_cpus))
         .with("UsedCPUs", of(|used| usage::format_rounded_cpus(used.nano_cpus)))
@@ -236,7 +236,7 @@ fn table_row(task: &Task, name: &str, node: &str, is_lost: bool, now_ms: u64, no
         None => current,
     };
     Struct::new("task")
-        .with("CurrentState", current)
+        .with("CurrentState", current + &task.container_summary())
         .with("DesiredState", desired_state(task))
         .with("Error", error(task, no_trunc))
         .with("ID", task.id.to_string())

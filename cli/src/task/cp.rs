@@ -24,6 +24,8 @@ pub struct Cp {
     /// Archive mode: preserve ownership and the permissions that depend on it
     #[arg(short, long)]
     archive: bool,
+    #[command(flatten)]
+    container: crate::container_flag::ContainerFlag,
     /// Follow the source if it is a symbolic link
     #[arg(short = 'L', long)]
     follow_link: bool,
@@ -71,12 +73,12 @@ impl Cp {
         match (parse_path(&self.source), parse_path(&self.destination)) {
             (CopyPath::Task(task, path), to @ (CopyPath::Local(_) | CopyPath::Stream)) => {
                 let what = || format!("cannot copy {}", self.source);
-                let task = resolve_task(cx, task).await.with_context(what)?;
+                let task = self.container.select_in(&resolve_task(cx, task).await.with_context(what)?);
                 self.copy_from_task(cx, &task, path, to).await.with_context(what)
             }
             (from @ (CopyPath::Local(_) | CopyPath::Stream), CopyPath::Task(task, path)) => {
                 let what = || format!("cannot copy to {}", self.destination);
-                let task = resolve_task(cx, task).await.with_context(what)?;
+                let task = self.container.select_in(&resolve_task(cx, task).await.with_context(what)?);
                 self.copy_to_task(cx, from, &task, path).await.with_context(what)
             }
             (CopyPath::Task(..), CopyPath::Task(..)) => {

@@ -33,6 +33,8 @@ pub struct Exec {
 /// The environment of a command in a task.
 #[derive(Debug, clap::Args)]
 pub struct ExecOptions {
+    #[command(flatten)]
+    container: crate::container_flag::ContainerFlag,
     /// Run the command in the background
     #[arg(short, long)]
     detach: bool,
@@ -79,6 +81,7 @@ impl ExecOptions {
         command: Vec<String>,
         streams: StreamOptions,
     ) -> Result<()> {
+        let task = &*self.container.select_in(task);
         let stdin = std::io::stdin();
         if streams.tty && streams.interactive && !self.detach && !stdin.is_terminal() {
             let failure = Failure::general("standard input is not a terminal");

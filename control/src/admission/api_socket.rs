@@ -39,7 +39,7 @@ pub(super) fn assign_api_sockets(
             _ => select_namespaces(spec, container, before)?,
         };
         // Clients cannot set this either. It is decided again when the mounts change.
-        let former = before.and_then(|before| before.task.containers.get(index));
+        let former = before.and_then(|before| before.task.matching_container(index, &container.name));
         options.restricts_volumes =
             former.is_some_and(|it| it.options.restricts_volumes && it.mounts == container.mounts);
         if options != container.options {

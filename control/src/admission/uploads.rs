@@ -48,8 +48,11 @@ pub(super) fn rollback_set(state: &State, mut set: DeclaredSet) -> DeclaredSet {
             former().any(|outer| is_nested(outer, inner)) && former().all(|it| it.target() != inner.target())
         };
         for mount in present.filter(is_kept).cloned().collect::<Vec<_>>() {
-            if let Some(container) = Arc::make_mut(&mut service.spec.task).containers.first_mut() {
-                container.mounts.push(mount);
+            for container in &mut Arc::make_mut(&mut service.spec.task).containers {
+                let has_outer = container.mounts.iter().any(|outer| is_nested(outer, &mount));
+                if has_outer && container.mounts.iter().all(|it| it.target() != mount.target()) {
+                    container.mounts.push(mount.clone());
+                }
             }
         }
     }

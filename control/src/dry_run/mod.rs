@@ -2,6 +2,7 @@
 //! a copy of the state, with simulated nodes that act instantly and never fail. The real request therefore has the
 //! same result, unless the cluster changes in the meantime.
 
+mod autoscale;
 pub mod changes;
 mod compose_keys;
 mod contents;
@@ -206,6 +207,9 @@ fn is_settled(state: &State, id: ServiceId) -> bool {
     let Some(service) = state.service(id) else { return true };
     match service.spec.mode {
         _ if service.pending.is_some() => false,
+        _ if service.active_canary().is_some_and(|canary| canary.ready_at.is_some()) => {
+            convergence::service_progress(state, id).is_none_or(|it| it.running == it.replicas)
+        }
         Mode::Replicated { .. } | Mode::Global => {
             convergence::service_progress(state, id).is_none_or(|progress| progress.is_settled())
         }
@@ -277,6 +281,7 @@ fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
         }
     }
     all.extend(contents::content_differences(before, requested));
+    all.extend(autoscale::differences(before, requested));
     all.extend(scheduled::differences(before, requested));
     for new in requested.nodes() {
         let Some(old) = before.node(new.id) else { continue };
@@ -343,7 +348,7 @@ fn slot_tasks(state: &State, service: ServiceId) -> BTreeMap<crate::model::Slot,
 fn node_reservations(state: &State, node: NodeId) -> Resources {
     let live = state.tasks_on(node).filter(|task| task.is_live());
     live.fold(Resources::default(), |sum, task| {
-        let more = task.spec.resources.reservations;
+        let more = task.spec.total_reservations();
         Resources {
             nano_cpus: sum.nano_cpus.saturating_add(more.nano_cpus),
             memory_bytes: sum.memory_bytes.saturating_add(more.memory_bytes),

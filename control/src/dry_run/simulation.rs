@@ -136,12 +136,29 @@ impl Simulation {
             if self.unblock_services(orchestrator::waits_only_for_jobs) {
                 continue;
             }
+            if self.promote_canary() {
+                continue;
+            }
             match plan.wake_at {
                 Some(due) if due <= end => self.now = due.max(Timestamp(self.now.0 + 1)),
                 Some(_) | None => return true,
             }
         }
         false
+    }
+
+    /// Assumes that a canary which starts during the dry run passes. Returns whether one was promoted.
+    fn promote_canary(&mut self) -> bool {
+        let promotion =
+            self.state.services().filter(|it| it.version_since >= self.started_at).find_map(|service| {
+                let canary = service.active_canary()?;
+                let at = canary.due_at().or(canary.ready_at)?.max(self.now);
+                Some((at, orchestrator::canary::promotion(service, at)?))
+            });
+        promotion.is_some_and(|(at, change)| {
+            self.now = at;
+            self.commit(vec![change]).is_ok()
+        })
     }
 
     /// Keeps cron jobs and backups from starting as simulated time passes.
@@ -204,6 +221,7 @@ impl Simulation {
                     health,
                     ready,
                     closed_ports: Default::default(),
+                    containers: Vec::new(),
                     exposed_port: Default::default(),
                     reason: None,
                 }));

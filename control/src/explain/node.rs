@@ -175,8 +175,8 @@ fn unschedulable_reasons(node: &Node) -> Vec<String> {
 
 fn format_reservations(node: &Node, live: &[&Arc<Task>]) -> String {
     let sum = |of: fn(&Task) -> u64| live.iter().map(|task| of(task)).fold(0u64, u64::saturating_add);
-    let cpus = sum(|task| task.spec.resources.reservations.nano_cpus);
-    let memory = sum(|task| task.spec.resources.reservations.memory_bytes);
+    let cpus = sum(|task| task.spec.total_reservations().nano_cpus);
+    let memory = sum(|task| task.spec.total_reservations().memory_bytes);
     let capacity = node.description.capacity;
     format!(
         "{} of {} CPUs, {} of {}",

@@ -26,6 +26,16 @@ impl Explainer<'_> {
             explanation.facts.push(("Node", self.hostname(node)));
         }
         explanation.facts.push(("Wanted", task.desired.to_string()));
+        for (spec, status) in task.container_statuses() {
+            let mut text = format!("{} ({}): {}", spec.name, spec.role, status.state);
+            if status.restarts > 0 {
+                text += &format!(", restarts: {}", status.restarts);
+            }
+            if !status.last_exit.is_empty() {
+                text += &format!(", last exit: {}", status.last_exit);
+            }
+            explanation.facts.push(("Container", text));
+        }
         explanation.facts.extend(self.priority_facts(task.service, Some(task.slot)));
         if let Some(next) = self
             .slot_siblings(task)
@@ -163,7 +173,7 @@ impl Explainer<'_> {
             waits.push(wait(what, node.status_since, held));
         }
         if !task.is_wanted() {
-            let grace = task.spec.containers.first().map_or(0, |container| container.stop_grace.as_secs());
+            let grace = task.spec.stop_grace().unwrap_or_default().as_secs();
             let requested_at = desired_state_changed_at(task).unwrap_or(since);
             waits.push(wait(format!("its container to exit (killed after {grace} s)"), requested_at, None));
             return waits;
@@ -189,6 +199,17 @@ impl Explainer<'_> {
                     message => task.reason_detail(TaskReason::Blocked).unwrap_or(message).to_owned(),
                 };
                 waits.push(wait(what, since, None));
+            }
+            _ if task.reason() == Some(TaskReason::Restarting) => {
+                let what = format!(
+                    "the restart of container {}",
+                    task.reason_detail(TaskReason::Restarting).unwrap_or_default()
+                );
+                waits.push(wait(what, task.status.last_restart_at.unwrap_or(since), None));
+            }
+            _ if task.reason() == Some(TaskReason::Initializing) => {
+                let name = task.reason_detail(TaskReason::Initializing).unwrap_or_default();
+                waits.push(wait(format!("init container {name} to complete"), since, None));
             }
             Observed::Starting => {
                 let what = match task.status.message.as_str() {

@@ -9,11 +9,11 @@ use std::time::Duration;
 declare! {
     /// The spec of a task. A running task is out of date when any of this changes.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
-    pub struct TaskSpec [level 1] [wire TaskSpec] [json "TaskSpec"] {
-        /// The containers, in the order in which they start; exactly one for now.
+    pub struct TaskSpec [level 1, and Self::level_of_containers] [wire TaskSpec] [json "TaskSpec"] {
+        /// The containers. The first is a main container; see [`TaskSpec::start_stages`] for their order.
         pub containers: Vec<ContainerSpec>
             [json always "ContainerSpec" by main_container, "Sidecars" by render_sidecars],
-        /// The resources of the task as a whole.
+        /// The resources of the first container. The bounds apply to each container separately.
         pub resources: TaskResources [json "Resources"],
         /// Whether and when a task that has exited is replaced.
         pub restart: RestartPolicy [json always "RestartPolicy"],
@@ -74,7 +74,8 @@ impl TaskSpec {
     pub fn can_update_in_place_to(&self, other: &Self) -> bool {
         let can = |(this, that): (&ContainerSpec, &ContainerSpec)| {
             this.options.can_update_in_place_to(&that.options)
-                && ContainerSpec { options: that.options.clone(), ..this.clone() } == *that
+                && ContainerSpec { options: that.options.clone(), resources: that.resources, ..this.clone() }
+                    == *that
         };
         self.resources.can_update_in_place_to(&other.resources)
             && self.containers.len() == other.containers.len()
@@ -116,6 +117,12 @@ declare! {
     pub struct ContainerSpec [level 1] [wire ContainerSpec] [json "ContainerSpec"] {
         /// The container's name, unique within the task.
         pub name: String [json elsewhere],
+        /// When the container runs, relative to the others.
+        pub role: super::ContainerRole [level 7] [json elsewhere],
+        /// Whether this main container starts only once those listed before it are healthy.
+        pub awaits_healthy: bool [level 7] [json elsewhere],
+        /// The container's CPU and memory. Those of the first container are in [`TaskSpec::resources`].
+        pub resources: super::ContainerResources [level 7] [json elsewhere],
         /// The image as the user wrote it.
         pub image: String [json always "Image" from pinned_image],
         /// The image's digest, `sha256:…`, once resolved.
@@ -165,6 +172,9 @@ impl ContainerSpec {
     pub fn new(image: impl Into<String>) -> Self {
         Self {
             name: "main".into(),
+            role: Default::default(),
+            awaits_healthy: false,
+            resources: Default::default(),
             image: image.into(),
             image_digest: None,
             uses_private_images: false,
@@ -450,13 +460,15 @@ declare! {
         pub max_attempts: Option<u32> [json always "MaxAttempts" by or_zero],
         /// Period in which restarts are counted; zero counts all recorded restarts.
         pub window: Duration [wire window_ns] [json "Window"],
+        /// Whether the node restarts a container itself, so that the task keeps its addresses and scratch volumes.
+        pub in_place: bool [level 7] [json "InPlace"],
     }
 }
 
 impl Default for RestartPolicy {
     fn default() -> Self {
         let (condition, delay) = (RestartCondition::Any, Duration::from_secs(5));
-        Self { condition, delay, max_attempts: None, window: Duration::ZERO }
+        Self { condition, delay, max_attempts: None, window: Duration::ZERO, in_place: false }
     }
 }
 

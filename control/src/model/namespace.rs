@@ -123,7 +123,7 @@ impl ServiceSpec {
     /// The spec without the settings that came from its namespace.
     pub fn as_submitted(&self) -> Cow<'_, Self> {
         let mut spec = Cow::Borrowed(self);
-        if self.defaults != TaskDefaults::default() {
+        if self.defaults != TaskDefaults::default() || self.container_defaults() != Default::default() {
             spec.to_mut().remove_defaults();
         }
         spec
@@ -131,6 +131,7 @@ impl ServiceSpec {
 
     /// Removes the settings that came from the namespace, unless they were changed since.
     pub fn remove_defaults(&mut self) {
+        self.set_container_defaults(Default::default());
         let applied = std::mem::take(&mut self.defaults);
         if applied == TaskDefaults::default() {
             return;

@@ -233,6 +233,12 @@ declare! {
         pub nominated_node: Option<NodeId> [level 7],
         /// When the task was preempted, if it was.
         pub preempted_at: Option<Timestamp> [level 7] [wire preempted_at_ms],
+        /// The status of each container, in the order of the spec. Empty unless the task [is a group](TaskSpec::is_group).
+        pub containers: Vec<super::ContainerStatus> [level 7],
+        /// When the first restart in place was reported.
+        pub first_restart_at: Option<Timestamp> [level 7] [wire first_restart_at_ms],
+        /// When the latest restart in place was reported.
+        pub last_restart_at: Option<Timestamp> [level 7] [wire last_restart_at_ms],
     }
 }
 

@@ -16,6 +16,10 @@ declare! {
         UpdateRejected = "UpdateRejected",
         /// The container hit its memory limit, or its machine ran out of memory.
         OutOfMemory = "OOMKilled",
+        /// A container has exited, and waits for its restart in place.
+        Restarting = "CrashLoopBackOff",
+        /// An init container is running.
+        Initializing = "Initializing",
     }
 }
 
@@ -29,6 +33,8 @@ impl TaskReason {
             Self::Blocked => "waiting for ",
             Self::StartupProbeFailed => "not healthy yet: ",
             Self::Unhealthy => "unhealthy container",
+            Self::Restarting => "restarting container ",
+            Self::Initializing => "running init container ",
             Self::NotReady => "not ready: ",
             Self::UpdateRejected => "has not been given ",
             Self::OutOfMemory => "killed by the kernel: out of memory",

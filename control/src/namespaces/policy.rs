@@ -74,11 +74,11 @@ pub(super) fn violations(state: &State, spec: &ServiceSpec) -> Vec<Violation> {
                 ));
             }
         }
-        for (resource, amount) in RESOURCES {
-            if policy.requires_limits && amount(spec.task.resources.limits) == 0 {
+        for (place, resource, limit, _) in container_amounts(spec) {
+            if policy.requires_limits && limit == 0 {
                 found.push((
                     "require-limits",
-                    format!("resources.limits has no {resource}; set --limit-{resource}"),
+                    format!("{place}resources.limits has no {resource}; set --limit-{resource}"),
                 ));
             }
         }
@@ -143,26 +143,42 @@ fn split_registry(name: &str) -> (&str, &str) {
     (host, named.map_or(name, |(_, path)| path))
 }
 
+/// Each container's limit and reservation of CPU and memory, with a prefix for messages about it.
+fn container_amounts(spec: &ServiceSpec) -> impl Iterator<Item = (String, QuotaResource, u64, u64)> {
+    spec.task.containers.iter().enumerate().flat_map(|(index, container)| {
+        let place = if index == 0 {
+            String::new()
+        } else {
+            format!("container {}: ", sanitize_for_display(&container.name))
+        };
+        let (limits, reserved) = spec.task.container_resources(index);
+        RESOURCES.map(|(resource, amount)| (place.clone(), resource, amount(limits), amount(reserved)))
+    })
+}
+
 /// Checks minimums and maximums, and that quotas can count the spec.
 fn check_bounds(namespace: &Namespace, spec: &ServiceSpec) -> Vec<(String, String)> {
     let (mut found, cost) = (Vec::new(), Amounts::of_task(&spec.task));
-    for (resource, amount) in RESOURCES {
-        let [limit, min, max] =
-            [spec.task.resources.limits, namespace.container_min, namespace.container_max].map(amount);
+    for (place, resource, limit, reserved) in container_amounts(spec) {
+        let amount =
+            |of: Resources| if resource == QuotaResource::Cpu { of.nano_cpus } else { of.memory_bytes };
+        let [min, max] = [namespace.container_min, namespace.container_max].map(amount);
+        let counted = if reserved == 0 { limit } else { reserved };
         let flags = format!("--reserve-{resource} or --limit-{resource}");
         if max > 0 && !(1..=max).contains(&limit) {
             found.push((
                 format!("max-{resource}"),
-                format!("set --limit-{resource} to at most {}", resource.format(max)),
+                format!("{place}set --limit-{resource} to at most {}", resource.format(max)),
             ));
         }
-        if cost[resource] < min {
+        if counted < min {
             found.push((
                 format!("min-{resource}"),
-                format!("set {flags} to at least {}", resource.format(min)),
+                format!("{place}set {flags} to at least {}", resource.format(min)),
             ));
-        } else if cost[resource] == 0 && namespace.limit(resource).is_some() {
-            found.push((format!("the {resource} quota"), format!("its use is unbounded; set {flags}")));
+        } else if counted == 0 && namespace.limit(resource).is_some() {
+            found
+                .push((format!("the {resource} quota"), format!("{place}its use is unbounded; set {flags}")));
         }
     }
     // The runs of a cron job would wait forever.

@@ -75,6 +75,9 @@ impl<'a> SlotInspector<'a> {
         let wanted = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
         let present = || wanted().filter(|task| !self.state.is_lost(task));
         let serving = present().rfind(|task| task.is_serving());
+        if let Some(problem) = present().find_map(|task| self.restart_problem(task, serving.is_none())) {
+            return Some(problem);
+        }
         let streak = self.failure_streak(service, tasks);
         if let Some(serving) = serving {
             // A failed task that is newer than the working task was an attempt to replace it.
@@ -200,6 +203,19 @@ impl<'a> SlotInspector<'a> {
             message: format!("{} {what}: {why}", self.display_name(last)),
             is_down,
         }
+    }
+
+    /// The problem of a task with a container that waits for its restart in place, or was restarted again just now.
+    fn restart_problem(&self, task: &Task, is_down: bool) -> Option<SlotProblem> {
+        let is_recent = self.now.since(task.status.last_restart_at?) < STABLE_UPTIME;
+        let is_looping = is_recent && task.container_restarts() as usize >= CRASH_LOOP_THRESHOLD.0;
+        let why = match task.reason() {
+            _ if is_looping => task.describe_restarts()?,
+            Some(TaskReason::Restarting) => task.status_text(),
+            _ => return None,
+        };
+        let message = format!("{}: {why}", self.display_name(task));
+        Some(SlotProblem { kind: Kind::CrashLoop, since: task.status.last_restart_at, message, is_down })
     }
 
     /// The problem of an unschedulable task.

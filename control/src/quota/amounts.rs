@@ -1,6 +1,6 @@
 //! Saturating arithmetic on all resources that quotas limit.
 
-use crate::model::{QuotaResource, TaskResources, TaskSpec};
+use crate::model::{QuotaResource, TaskSpec};
 use std::ops::{Index, IndexMut};
 
 /// An amount of each [`QuotaResource`].
@@ -10,13 +10,15 @@ pub struct Amounts([u64; QuotaResource::ALL.len()]);
 impl Amounts {
     /// What one task counts: its reservations, or its limits where it reserves nothing.
     pub fn of_task(spec: &TaskSpec) -> Self {
-        let TaskResources { limits, reservations, generic, .. } = &spec.resources;
         let either = |reserved, limit| if reserved == 0 { limit } else { reserved };
-        let gpus = generic.iter().filter(|(kind, _)| kind.to_ascii_lowercase().contains("gpu"));
+        let gpus =
+            spec.resources.generic.iter().filter(|(kind, _)| kind.to_ascii_lowercase().contains("gpu"));
         let mut amounts = Self::default();
         amounts[QuotaResource::Tasks] = 1;
-        amounts[QuotaResource::Cpu] = either(reservations.nano_cpus, limits.nano_cpus);
-        amounts[QuotaResource::Memory] = either(reservations.memory_bytes, limits.memory_bytes);
+        amounts[QuotaResource::Cpu] =
+            spec.peak_amount(|limits, reserved| either(reserved.nano_cpus, limits.nano_cpus));
+        amounts[QuotaResource::Memory] =
+            spec.peak_amount(|limits, reserved| either(reserved.memory_bytes, limits.memory_bytes));
         amounts[QuotaResource::Gpus] = gpus.map(|(_, count)| *count).fold(0, u64::saturating_add);
         amounts
     }

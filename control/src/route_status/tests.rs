@@ -74,6 +74,7 @@ fn report_ports(testbed: &mut Testbed, service: &str, exposed_port: u16, closed_
         ready: None,
         exposed_port,
         closed_ports: closed_ports.to_vec(),
+        containers: Vec::new(),
         reason: None,
     };
     testbed.commit(vec![crate::Change::Report(report)]).expect("a report");

@@ -3,7 +3,7 @@
 use super::node_capacity::{HostPorts, NodeCapacity, all_host_ports, has_failed};
 use crate::diff::before_and_after;
 use crate::ids::{NodeId, ServiceId};
-use crate::model::{Node, ResourceClaims, Task, TaskResources};
+use crate::model::{Node, ResourceClaims, Resources, Task, TaskResources};
 use crate::state::{State, TaskMap};
 use crate::time::Timestamp;
 use imbl::OrdMap;
@@ -78,7 +78,16 @@ impl CapacityCache {
 
 /// The properties of a task that affect its node's capacity: the node, whether it is live and wanted, and its
 /// resources.
-fn capacity_footprint(task: &Task) -> Option<(NodeId, bool, bool, &TaskResources, &ResourceClaims)> {
+fn capacity_footprint(
+    task: &Task,
+) -> Option<(NodeId, bool, bool, &TaskResources, &ResourceClaims, Resources)> {
     let node = task.node.filter(|_| task.is_live() || has_failed(task))?;
-    Some((node, task.is_live(), task.is_wanted(), &task.spec.resources, &task.claims))
+    Some((
+        node,
+        task.is_live(),
+        task.is_wanted(),
+        &task.spec.resources,
+        &task.claims,
+        task.spec.total_reservations(),
+    ))
 }

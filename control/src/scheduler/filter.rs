@@ -113,7 +113,7 @@ pub(super) fn check_capacity(
     if max != 0 && same >= max {
         return Some(FilterFailure::MaxPerNode(max));
     }
-    let wanted = spec.resources.reservations;
+    let wanted = spec.total_reservations();
     if wanted.nano_cpus > capacity.free_resources.nano_cpus {
         return Some(FilterFailure::Cpus);
     }
@@ -138,7 +138,7 @@ fn describe_shortfall(
     spec: &TaskSpec,
 ) -> Option<(FitDistance, String)> {
     let (host, description) = (&capacity.node.hostname, &capacity.node.description);
-    let wanted = spec.resources.reservations;
+    let wanted = spec.total_reservations();
     let share = |missing: u64, requested: u64| missing.saturating_mul(1_000_000) / requested.max(1);
     let (stage, share, text) = match failure {
         FilterFailure::Unseen

@@ -113,9 +113,8 @@ fn can_run(state: &State, node: &Node, task: &Task) -> bool {
     let placement = &task.spec.placement;
     let live_tasks = live_tasks(state, node.id);
     let sum = |of: fn(&Task) -> u64| live_tasks.iter().map(|task| of(task)).sum::<u64>() + of(task);
-    let fits = sum(|task| task.spec.resources.reservations.nano_cpus) <= node.description.capacity.nano_cpus
-        && sum(|task| task.spec.resources.reservations.memory_bytes)
-            <= node.description.capacity.memory_bytes;
+    let fits = sum(|task| task.spec.total_reservations().nano_cpus) <= node.description.capacity.nano_cpus
+        && sum(|task| task.spec.total_reservations().memory_bytes) <= node.description.capacity.memory_bytes;
     let generic =
         task.spec.resources.generic.iter().all(|(kind, count)| match node.description.generic.get(kind) {
             None => false,
@@ -228,7 +227,7 @@ fn fill_scores(state: &State, node: &Node, task: &Task) -> Vec<u64> {
         PlacementStrategy::BinPack => {
             let share = |of: fn(&Resources) -> u64| {
                 let tasks = live_tasks.iter().map(AsRef::as_ref).chain([task]);
-                let used: u64 = tasks.map(|task| of(&task.spec.resources.reservations)).sum();
+                let used: u64 = tasks.map(|task| of(&task.spec.total_reservations())).sum();
                 let capacity = of(&node.description.capacity);
                 if capacity == 0 { 0 } else { (u128::from(used) * 1_000_000 / u128::from(capacity)) as u64 }
             };
@@ -244,8 +243,8 @@ pub(super) fn overcommitted(state: &State) -> BTreeMap<String, Resources> {
     for node in state.nodes() {
         let live_tasks = live_tasks(state, node.id);
         let used = Resources {
-            nano_cpus: live_tasks.iter().map(|task| task.spec.resources.reservations.nano_cpus).sum(),
-            memory_bytes: live_tasks.iter().map(|task| task.spec.resources.reservations.memory_bytes).sum(),
+            nano_cpus: live_tasks.iter().map(|task| task.spec.total_reservations().nano_cpus).sum(),
+            memory_bytes: live_tasks.iter().map(|task| task.spec.total_reservations().memory_bytes).sum(),
         };
         let capacity = node.description.capacity;
         if used.nano_cpus > capacity.nano_cpus || used.memory_bytes > capacity.memory_bytes {

@@ -109,7 +109,7 @@ impl NodeCapacity {
 
     /// Reserves the task's resources. It holds them until it has exited, even while it is being stopped.
     pub(super) fn reserve(&mut self, spec: &TaskSpec, ports: &HostPorts, claims: &ResourceClaims) {
-        let reserved = spec.resources.reservations;
+        let reserved = spec.total_reservations();
         self.reserved_resources.nano_cpus =
             self.reserved_resources.nano_cpus.saturating_add(reserved.nano_cpus);
         self.reserved_resources.memory_bytes =
@@ -129,7 +129,7 @@ impl NodeCapacity {
     }
 
     pub(super) fn release(&mut self, spec: &TaskSpec, ports: &HostPorts, claims: &ResourceClaims) {
-        let reserved = spec.resources.reservations;
+        let reserved = spec.total_reservations();
         self.reserved_resources.nano_cpus =
             self.reserved_resources.nano_cpus.saturating_sub(reserved.nano_cpus);
         self.reserved_resources.memory_bytes =
@@ -206,7 +206,7 @@ impl NodeCapacity {
 
     /// The node's reserved CPU share plus its reserved memory share, in millionths, after adding a task with this spec.
     pub(super) fn reserved_share_with(&self, spec: &TaskSpec) -> u64 {
-        let (capacity, wanted) = (self.node.description.capacity, spec.resources.reservations);
+        let (capacity, wanted) = (self.node.description.capacity, spec.total_reservations());
         let share = |capacity: u64, free: u64, wanted: u64| {
             let used = u128::from(capacity - free.min(capacity)) + u128::from(wanted);
             let share = (used * 1_000_000).checked_div(u128::from(capacity)).unwrap_or(0);

@@ -193,7 +193,7 @@ impl Preemption {
         }
         // Large tasks come first, because fewer of them have to stop.
         victims.sort_by_cached_key(|other| {
-            let reserved = other.spec.resources.reservations;
+            let reserved = other.spec.total_reservations();
             let size = (reserved.memory_bytes, reserved.nano_cpus);
             (scheduling_of(state, other).priority, Reverse(size), Reverse(other.meta.number))
         });

@@ -9,6 +9,7 @@ pub(super) fn task(id: u64, desired: Desired) -> AssignedTask {
     let container = ContainerSpec { stop_grace: Duration::from_secs(3), ..ContainerSpec::new("demo") };
     AssignedTask {
         registry_credential: None,
+        other_credentials: Default::default(),
         depends_on: Vec::new(),
         id: TaskId(id),
         service: crate::ServiceId(9),

@@ -1,8 +1,9 @@
 //! This node's containers as local clients see them: the executor's containers, combined with their tasks from the
 //! assignment.
 
-use super::{Agent, node_api, task_runner};
+use super::{Agent, group_store, node_api, task_runner};
 use rswarm_containers::executor::{Container, Event, Executor, State};
+use rswarm_control::ids::ContainerId;
 use rswarm_proto::v1 as pb;
 
 /// Lists all containers. `agent` is `None` while the node is not part of a cluster.
@@ -10,15 +11,22 @@ pub fn list(executor: &Executor, agent: Option<&Agent>) -> pb::ListContainersRes
     let assignment = agent.map(Agent::assignment).unwrap_or_default();
     let ports = agent.map(Agent::published_ports).unwrap_or_default();
     let described = |container: Container| {
-        let task = task_runner::parse_task_id(&container.id)?;
+        let id: ContainerId = container.id.parse().ok()?;
+        let (task, index) = (id.task, usize::from(id.index));
         let report = agent.and_then(|agent| agent.latest_report(task)).and_then(|report| report.status);
         let is_paused = executor.is_paused(&container.id);
         let assigned = assignment.tasks.get(&task);
-        let service =
-            assigned.filter(|_| matches!(container.state, State::Running(_))).map(|task| task.service);
+        let service = assigned
+            .filter(|_| index == 0 && matches!(container.state, State::Running(_)))
+            .map(|task| task.service);
+        let status = report.as_ref().and_then(|report| report.containers.get(index).cloned());
+        let name =
+            group_store::parse_layout(&container).and_then(|it| Some(it.containers.get(index)?.name.clone()));
         Some(pb::Container {
-            health: report.map(|status| status.health).unwrap_or_default(),
-            assigned: assigned.map(Into::into),
+            health: status.as_ref().map(|it| it.health).or(report.map(|it| it.health)).unwrap_or_default(),
+            status,
+            container_name: name.unwrap_or_default(),
+            assigned: assigned.map(|task| (&*task.for_container(index)).into()),
             ports: ports.iter().filter(|(of, _)| Some(*of) == service).map(|(_, port)| port.into()).collect(),
             ..to_proto(container, is_paused)
         })
@@ -59,13 +67,14 @@ pub fn to_cluster_event(executor: &Executor, agent: &Agent, event: Event) -> Opt
 
 /// Adds task details to a container event.
 pub fn describe_event(agent: &Agent, event: &mut pb::Event) {
-    let Some(task) = task_runner::parse_task_id(&event.id).filter(|_| event.r#type == "container") else {
+    let Some(ContainerId { task, index }) = event.id.parse().ok().filter(|_| event.r#type == "container")
+    else {
         return;
     };
     event.node.clone_from(&agent.node);
     if let Some(task) = agent.assignment().tasks.get(&task) {
         event.service = task.service.to_string();
-        let image = task.spec.containers.first().map(|spec| spec.image.clone());
+        let image = task.spec.containers.get(usize::from(index)).map(|spec| spec.image.clone());
         event.attributes.extend(image.map(|value| pb::event::Attribute { name: "image".into(), value }));
     }
 }

@@ -3,12 +3,13 @@
 use super::task_runner::NetworkAddresses;
 use super::{
     AgentLoop, AssignedRole, EventReceivers, MESSAGE_QUEUE_CAPACITY, RETRY_INTERVAL, SessionMessage,
-    exit_observation, observe_container, route_ports, shutdown, start_observation, task_runner,
+    exit_observation, is_in_group, observe_container, route_ports, shutdown, start_failure,
+    start_observation, task_runner,
 };
 use crate::supervisor::Supervised;
 use rswarm_containers::executor::{self};
 use rswarm_control::assignment::{AssignedTask, Assignment, AssignmentDelta};
-use rswarm_control::ids::TaskId;
+use rswarm_control::ids::{ContainerId, TaskId};
 use rswarm_control::liveness::LEASE_GRACE;
 use rswarm_control::time::Timestamp;
 use rswarm_control::worker::{Action, Observation, SequencedAction};
@@ -30,6 +31,7 @@ impl AgentLoop {
     pub(super) async fn listen(&mut self, inbox: &mut EventReceivers, stop: &CancellationToken) {
         loop {
             let lapse = self.worker.lease_expiry().filter(|_| self.worker.leased_tasks().next().is_some());
+            let group_deadline = self.group_deadline();
             let confirmable = self.tables.wait_until_ack_due();
             tokio::select! {
                 () = stop.cancelled() => return self.tables.finish().await,
@@ -48,7 +50,8 @@ impl AgentLoop {
                         self.handle_observation(task, seen);
                     }
                 }
-                Some((task, seen)) = inbox.observations.recv() => self.handle_observation(task, seen),
+                Some((id, seen)) = inbox.observations.recv() => self.handle_container_observation(id, seen),
+                () = sleep_until_boot_time(group_deadline) => self.advance_due_groups(),
                 () = self.tables.wait_for_cache_write() => self.tables.write(),
                 () = confirmable => self.tables.acknowledge(),
                 Some(request) = inbox.shutdown_requests.recv() => {
@@ -71,6 +74,12 @@ impl AgentLoop {
     }
 
     pub(super) fn handle_event(&mut self, event: executor::Event) {
+        if let executor::Event::Started { id, .. } | executor::Event::Exited { id, .. } = &event
+            && let Ok(ContainerId { task, index }) = id.parse()
+            && (index > 0 || self.groups.contains_key(&task))
+        {
+            return self.advance_group(task);
+        }
         let (container, seen) = match event {
             executor::Event::Exited { id, .. } if rswarm_builder::is_step(&id) => return,
             executor::Event::Started { id, pid } => {
@@ -85,8 +94,12 @@ impl AgentLoop {
             executor::Event::Missed => {
                 for container in self.runner.executor.list() {
                     if let Some(task) = task_runner::parse_task_id(&container.id) {
+                        if is_in_group(&container) {
+                            self.advance_group(task);
+                            continue;
+                        }
                         self.handle_observation(task, observe_container(&self.runner.executor, &container));
-                        self.watch(task);
+                        self.watch_container(task.container(0));
                     }
                     self.release_container_resources(&container);
                 }
@@ -95,23 +108,25 @@ impl AgentLoop {
         };
         if let Some(task) = task_runner::parse_task_id(&container) {
             self.handle_observation(task, seen);
-            self.watch(task);
+            self.watch_container(task.container(0));
         }
     }
 
     /// Runs a container's health and readiness checks while the container is running.
-    pub(super) fn watch(&mut self, task: TaskId) {
-        match self.runner.executor.inspect(&task_runner::container_id(task)) {
+    pub(super) fn watch_container(&mut self, id: ContainerId) {
+        match self.runner.executor.inspect(&id.to_string()) {
             Ok(executor::Container { labels, state: executor::State::Running(running), .. }) => {
-                self.health_checkers.begin(task, &labels, &running);
+                self.health_checkers.begin(id, &labels, &running);
             }
-            Ok(_) | Err(_) => self.health_checkers.stop_checks(task),
+            Ok(_) | Err(_) => self.health_checkers.stop_checks(id),
         }
     }
 
     pub(super) fn watch_all(&mut self) {
         for task in self.worker.local_task_states().map(|(task, _)| task).collect::<Vec<_>>() {
-            self.watch(task);
+            if !self.groups.contains_key(&task) {
+                self.watch_container(task.container(0));
+            }
         }
     }
 
@@ -131,7 +146,7 @@ impl AgentLoop {
 
     /// Removes the network and the socket of an exited container. The container itself stays for inspection.
     pub(super) fn release_container_resources(&self, container: &executor::Container) {
-        if !matches!(container.state, executor::State::Exited(_)) {
+        if !matches!(container.state, executor::State::Exited(_)) || is_in_group(container) {
             return;
         }
         self.runner.api_sockets.close(&container.id);
@@ -215,12 +230,19 @@ impl AgentLoop {
         self.execute_effects(effects);
         let Some(until) = self.worker.lease_expiry() else { return };
         let until = until.after(LEASE_GRACE).0;
-        for task in self.worker.leased_tasks() {
+        let mut leased = Vec::new();
+        for task in self.worker.leased_tasks().collect::<Vec<_>>() {
+            // A restart may be waiting for the lease.
+            self.advance_group(task);
+            let count = self.worker.assigned_task(task).map_or(1, |task| task.spec.containers.len());
+            leased.extend((0..count).map(|index| task.container(index)));
+        }
+        for id in leased {
             let executor = self.runner.executor.clone();
             crate::background::spawn(async move {
                 // A task that has not started yet, or has exited, needs no lease.
-                if let Err(error) = executor.extend_lease(&task_runner::container_id(task), until).await {
-                    tracing::trace!(%task, %error, "lease not renewed");
+                if let Err(error) = executor.extend_lease(&id.to_string(), until).await {
+                    tracing::trace!(task = %id, %error, "lease not renewed");
                 }
             });
         }
@@ -237,6 +259,9 @@ impl AgentLoop {
     }
 
     pub(super) fn handle_observation(&mut self, task: TaskId, seen: Observation) {
+        if seen == Observation::Gone {
+            self.forget_group(task);
+        }
         let effects = self.worker.handle_observation(task, seen);
         self.execute_effects(effects);
     }
@@ -252,7 +277,7 @@ impl AgentLoop {
             match effect.action {
                 Action::Report(report) => self.send_report(report),
                 Action::Prepare(task) => {
-                    let (attachments, progress) = (self.network_addresses(&task), self.progress_reporter(task.id));
+                    let (attachments, progress) = (self.network_addresses(&task), self.progress_reporter(task.id.container(0)));
                     self.spawn_step(task.id, generation, async move {
                     Some(match runner.prepare(&task, attachments, &progress).await {
                         Ok(()) => Observation::Prepared,
@@ -263,13 +288,19 @@ impl AgentLoop {
                     })
                 })
                 }
+                Action::Start(task) if self.track_group(task) => {}
+                Action::Stop { task, grace, delay } if self.track_group(task) => self.stop_group(task, grace, delay),
+                Action::Evict { task, grace, delay } if self.track_group(task) => {
+                    crate::background::spawn(async move { shutdown::mark_evicted(&runner.executor, task).await });
+                    self.stop_group(task, grace, delay);
+                }
                 Action::Start(task) => {
-                    let (assigned, progress) = (self.worker.assigned_task(task).cloned(), self.progress_reporter(task));
+                    let id = task.container(0);
+                    let (assigned, progress) = (self.worker.assigned_task(task).cloned(), self.progress_reporter(id));
                     self.spawn_step(task, generation, async move {
                         // An event will report that the container is running or has exited.
-                        let error = runner.start(task, assigned.as_ref(), &progress).await.err()?;
-                        tracing::warn!(%task, error = format!("{error:#}"), "cannot start the task");
-                        Some(Observation::Ended { exit_code: error_code(&error), error: format!("{error:#}") })
+                        let error = runner.start(id, assigned.as_ref(), &progress).await.err()?;
+                        Some(start_failure(id, &error))
                     })
                 }
                 Action::UpdateInPlace { task, delay } => self.spawn_step(task.id, generation, async move {
@@ -287,14 +318,14 @@ impl AgentLoop {
                     })
                 }),
                 Action::Stop { task, grace, delay } => {
-                    self.health_checkers.stop_checks(task);
+                    self.health_checkers.stop_checks(task.container(0));
                     self.spawn_step(task, generation, async move {
                         tokio::time::sleep(delay).await;
                         runner.stop(task, grace).await
                     })
                 }
                 Action::Evict { task, grace, delay } => {
-                    self.health_checkers.stop_checks(task);
+                    self.health_checkers.stop_checks(task.container(0));
                     self.spawn_step(task, generation, async move {
                         shutdown::mark_evicted(&runner.executor, task).await;
                         tokio::time::sleep(delay).await;
@@ -335,12 +366,12 @@ impl AgentLoop {
 
 impl AgentLoop {
     /// Returns a callback that writes a step's current wait reason to the task's status.
-    pub(super) fn progress_reporter(&self, task: TaskId) -> impl Fn(String) + Send + Sync + use<> {
+    pub(super) fn progress_reporter(&self, id: ContainerId) -> impl Fn(String) + Send + Sync + use<> {
         let found = self.observation_tx.clone();
         move |message| {
             let found = found.clone();
             crate::background::spawn(async move {
-                found.send((task, Observation::Preparing(message))).await.is_ok()
+                found.send((id, Observation::Preparing(message))).await.is_ok()
             });
         }
     }
@@ -358,10 +389,11 @@ impl AgentLoop {
     pub(super) async fn restore_networks(&self) {
         for container in self.runner.executor.list() {
             self.release_container_resources(&container);
-            if matches!(container.state, executor::State::Exited(_)) {
-                continue;
-            }
-            if let Err(error) = self.runner.resume(&container).await {
+            let owns_network = match container.id.parse::<ContainerId>() {
+                Ok(id) if is_in_group(&container) => id.index == 0 && !self.is_group_released(id.task),
+                _ => !matches!(container.state, executor::State::Exited(_)),
+            };
+            if owns_network && let Err(error) = self.runner.resume(&container).await {
                 tracing::warn!(
                     container = container.id,
                     error = format!("{error:#}"),
@@ -384,13 +416,5 @@ pub(super) async fn sleep_until_boot_time(moment: Option<Timestamp>) {
     match moment {
         None => std::future::pending().await,
         Some(at) => tokio::time::sleep(Duration::from_millis(at.0.saturating_sub(boot_time_ms()))).await,
-    }
-}
-
-/// The exit code that a shell would use: 127 for a missing program, 126 for one that cannot be executed.
-pub(super) fn error_code(error: &anyhow::Error) -> Option<i32> {
-    match error.downcast_ref::<executor::Error>() {
-        Some(executor::Error::Start { code, .. }) => Some(*code),
-        _ => None,
     }
 }

@@ -3,7 +3,7 @@
 
 use super::usage::UsageCollector;
 use super::volumes::{self, NodeVolumes};
-use super::{copy, enter, set_volumes, task_runner};
+use super::{copy, enter, set_volumes};
 use crate::host::HostServices;
 use crate::image_namespace;
 use crate::rpc::{Reply, Stream, stream_from_channel};
@@ -12,7 +12,7 @@ use rswarm_containers::executor::{
 };
 use rswarm_containers::rfc3339::{format_millis, parse_nanos};
 use rswarm_containers::wall_clock;
-use rswarm_control::ids::TaskId;
+use rswarm_control::ids::ContainerId;
 use rswarm_netoverlay::peer::{Fault, PeerStatus};
 use rswarm_netoverlay::{Overlay, ProblemKind};
 use rswarm_proto::v1 as pb;
@@ -98,9 +98,9 @@ impl NodeApi {
 }
 
 fn container_id_for_task(task: &str) -> Result<String, Status> {
-    let id: TaskId =
+    let id: ContainerId =
         task.parse().map_err(|error| Status::invalid_argument(format!("task `{task}`: {error}")))?;
-    Ok(task_runner::container_id(id))
+    Ok(id.to_string())
 }
 
 #[tonic::async_trait]

@@ -1,8 +1,7 @@
 //! Reports running tasks that hit their PID limit, which their programs see only as a failed `fork`.
 
-use super::task_runner::parse_task_id;
 use rswarm_containers::executor::{Executor, pid_limit_warning};
-use rswarm_control::ids::TaskId;
+use rswarm_control::ids::ContainerId;
 use rswarm_control::worker::Observation;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use tokio::sync::mpsc;
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Warns when a task hits its PID limit, and clears the warning when the limit changes. Runs until the agent stops.
-pub(super) async fn watch(executor: Arc<Executor>, observations: mpsc::Sender<(TaskId, Observation)>) {
+pub(super) async fn watch(executor: Arc<Executor>, observations: mpsc::Sender<(ContainerId, Observation)>) {
     // The counters never reset, and earlier hits may have been against another limit.
     let mut previous = executor.pid_limit_hits().await;
     loop {
@@ -19,7 +18,7 @@ pub(super) async fn watch(executor: Arc<Executor>, observations: mpsc::Sender<(T
         let current = executor.pid_limit_hits().await;
         for (id, &(hits, limit)) in &current {
             let (known_hits, known_limit) = previous.get(id).copied().unwrap_or((0, limit));
-            let warning = match parse_task_id(id) {
+            let warning = match id.parse::<ContainerId>().ok() {
                 Some(task) if limit != known_limit => (task, Observation::Warning(String::new())),
                 Some(task) if hits > known_hits => (task, Observation::Warning(pid_limit_warning(limit))),
                 _ => continue,

@@ -1,7 +1,7 @@
 //! Restarts the agent after a panic. Like a new daemon, it rebuilds its state from the existing containers, and makes
 //! the leader resend the full assignment. Containers are left untouched in the meantime.
 
-use super::{AgentLoop, EventReceivers, observe_container, task_runner};
+use super::{AgentLoop, EventReceivers, observe_tasks};
 use rswarm_control::assignment::Assignment;
 use rswarm_control::worker::Worker;
 
@@ -10,11 +10,8 @@ impl AgentLoop {
         // The container's state shows the result of an aborted step.
         std::mem::take(&mut self.running_steps).into_values().for_each(|(_, step)| step.abort());
         while inbox.step_results.try_recv().is_ok() {}
-        let containers = self.runner.executor.list();
-        let found = containers.iter().filter_map(|it| {
-            Some((task_runner::parse_task_id(&it.id)?, observe_container(&self.runner.executor, it)))
-        });
-        self.worker = Worker::new(self.node, found.collect());
+        self.worker = Worker::new(self.node, observe_tasks(&self.runner.executor));
+        self.adopt_groups();
         for report in self.worker.all_reports() {
             self.outbox.put(report.task, (&report).into());
         }

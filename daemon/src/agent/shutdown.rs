@@ -110,11 +110,15 @@ impl AgentLoop {
     }
 
     /// Stops the tasks that a previous daemon has evicted: the leader no longer routes to them.
-    pub(super) fn finish_evictions(&self) {
+    pub(super) fn finish_evictions(&mut self) {
         for task in running_tasks(&self.runner.executor) {
             if self.runner.executor.is_evicted(&task_runner::container_id(task)) {
                 let (runner, grace) = (self.runner.clone(), self.stop_plan.grace_period(task));
-                crate::background::spawn(async move { runner.stop(task, grace).await });
+                if self.track_group(task) {
+                    self.stop_group(task, grace, Duration::ZERO);
+                } else {
+                    crate::background::spawn(async move { runner.stop(task, grace).await });
+                }
             }
         }
     }
@@ -144,7 +148,7 @@ pub async fn stop_containers(executor: &Executor, run_dir: &Path) -> Result<()> 
             let grace = plan.grace_period(task);
             stops.push(async move {
                 mark_evicted(executor, task).await;
-                (task, executor.stop(&task_runner::container_id(task), grace).await)
+                (task, stop_in_stages(executor, task, grace).await)
             });
         }
         let Some((task, result)) = stops.next().await else { break };
@@ -153,6 +157,20 @@ pub async fn stop_containers(executor: &Executor, run_dir: &Path) -> Result<()> 
     }
     ensure!(errors.is_empty(), "cannot stop all containers: {}", errors.join("; "));
     Ok(())
+}
+
+/// Stops the containers of a task in the reverse order of their start, within `grace` altogether.
+async fn stop_in_stages(executor: &Executor, task: TaskId, grace: Duration) -> Result<(), executor::Error> {
+    let stages =
+        super::group_store::task_layout(executor, task).map_or_else(|| vec![vec![0]], |it| it.start_stages());
+    let (began, mut results) = (std::time::Instant::now(), Vec::new());
+    for stage in stages.into_iter().rev() {
+        let left = grace.saturating_sub(began.elapsed());
+        let stop =
+            |index| async move { executor.stop(&task.container(index).to_string(), left).await.map(drop) };
+        results.extend(futures_util::future::join_all(stage.into_iter().map(stop)).await);
+    }
+    results.into_iter().collect()
 }
 
 /// The tasks whose containers are running.
@@ -164,10 +182,19 @@ pub fn running_tasks(executor: &Executor) -> BTreeSet<TaskId> {
 
 /// Marks a task as evicted. A failure is only logged, because a full disk must not keep the task from stopping.
 pub(super) async fn mark_evicted(executor: &Executor, task: TaskId) {
-    match executor.mark_evicted(&task_runner::container_id(task)).await {
-        Ok(()) | Err(executor::Error::Unknown(_)) => {}
-        Err(error) => {
-            tracing::warn!(%task, %error, "cannot mark the task as evicted; the restart policy may count this stop")
+    let count = super::group_store::task_layout(executor, task).map_or(1, |it| it.containers.len());
+    for index in 0..count {
+        let id = task.container(index).to_string();
+        // A container that has already completed keeps its result.
+        if index > 0 && !executor.inspect(&id).is_ok_and(|it| matches!(it.state, executor::State::Running(_)))
+        {
+            continue;
+        }
+        match executor.mark_evicted(&id).await {
+            Ok(()) | Err(executor::Error::Unknown(_)) => {}
+            Err(error) => {
+                tracing::warn!(%task, %error, "cannot mark the task as evicted; the restart policy may count this stop")
+            }
         }
     }
 }

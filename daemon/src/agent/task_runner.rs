@@ -4,7 +4,7 @@
 use super::host_paths::{self, MountedVolumes, ProgressCallback, await_paths};
 use super::payloads::PayloadStore;
 use super::volumes::NodeVolumes;
-use super::{accept_queue, volume_reports};
+use super::{accept_queue, group_store, volume_reports};
 use crate::task_sockets::{self, TaskSockets};
 use crate::uploads::{self, Fetcher};
 use anyhow::{Context, Result, anyhow, bail};
@@ -13,10 +13,11 @@ use rswarm_containers::executor::{self, ContainerRequest, Executor};
 use rswarm_containers::image::{self, ImageConfig, Reference, RegistrySettings, Store};
 use rswarm_containers::volume::{self, VolumePin, VolumeStore};
 use rswarm_control::assignment::AssignedTask;
-use rswarm_control::ids::TaskId;
+use rswarm_control::ids::{ContainerId, TaskId};
 use rswarm_control::liveness::LEASE_GRACE;
 use rswarm_control::model::{
-    ContainerSpec, Mount, Propagation, STACK_LABEL, local_name, namespace_of, signal_number,
+    CONTAINERS_MAX, ContainerRole, ContainerSpec, Mount, Propagation, STACK_LABEL, local_name, namespace_of,
+    signal_number,
 };
 use rswarm_control::template::Placeholders;
 use rswarm_control::volume_copies::MoveImage;
@@ -68,18 +69,18 @@ pub use executor::NAME_LABEL;
 /// The label with the time of the container's creation, in milliseconds since the Unix epoch.
 pub const CREATED_LABEL: &str = "rswarm.created";
 
-/// The id of a task's container in the executor.
+/// The id of a task's first container in the executor.
 pub fn container_id(task: TaskId) -> String {
     task.to_string()
 }
 
 /// The ID of a container's task; `None` if the container does not belong to a task.
 pub fn parse_task_id(container: &str) -> Option<TaskId> {
-    container.parse().ok()
+    container.parse().ok().map(|id: ContainerId| id.task)
 }
 
 impl TaskRunner {
-    /// Pulls the image, joins the networks, and creates the container. Does nothing if the container already exists.
+    /// Pulls the images, joins the networks, and creates the containers. Does nothing if they already exist.
     ///
     /// `attachments` are the task's networks, with its address in each.
     pub async fn prepare(
@@ -88,18 +89,34 @@ impl TaskRunner {
         attachments: NetworkAddresses,
         progress: ProgressCallback<'_>,
     ) -> Result<()> {
-        let id = container_id(task.id);
-        if self.executor.inspect(&id).is_ok() {
+        if self.executor.inspect(&container_id(task.id)).is_ok() {
             return Ok(());
         }
-        let [spec] = task.spec.containers.as_slice() else {
-            bail!(
-                "the task has {} containers, but this version supports only one per task",
-                task.spec.containers.len()
-            );
-        };
         // Open the payloads first: an update may remove them from the assignment during the pull.
         let payloads = self.open_payloads(task)?;
+        // The first container is created last, so that its existence shows that the task is prepared.
+        for index in (0..task.spec.containers.len()).rev() {
+            let created = self.create_container(task, index, attachments.clone(), &payloads, progress).await;
+            if created.is_err() && task.spec.containers.len() > 1 {
+                let _ = self.remove(task.id).await;
+                return created.with_context(|| format!("container {}", task.spec.containers[index].name));
+            }
+            created?;
+        }
+        Ok(())
+    }
+
+    async fn create_container(
+        &self,
+        whole: &AssignedTask,
+        index: usize,
+        attachments: NetworkAddresses,
+        payloads: &super::payloads::OpenPayloads,
+        progress: ProgressCallback<'_>,
+    ) -> Result<()> {
+        let (id, sandbox) = (whole.id.container(index).to_string(), whole.id.to_string());
+        let task = &*whole.for_container(index);
+        let spec = &task.spec.containers[0];
         let wanted = MoveImage {
             image: spec.image.clone(),
             digest: spec.image_digest.clone(),
@@ -114,14 +131,18 @@ impl TaskRunner {
         })
         .await?;
         let mut labels = labels(task, &attachments);
-        labels.extend(super::health::labels(spec, &config));
+        if spec.role != ContainerRole::Init {
+            labels.extend(super::health::labels(spec, &config));
+        }
+        labels.extend(group_store::layout_label(&whole.spec));
         labels.extend([super::route_ports::exposed_port_label(&config.exposed_ports)]);
         labels.insert(CREATED_LABEL.to_owned(), crate::clock::now().0.to_string());
         let servers = spec.options.dns.servers.iter().enumerate();
         labels.extend(servers.map(|(order, server)| (format!("{DNS_LABEL}{order:03}"), server.to_string())));
         labels.extend(task_sockets::labels(spec));
-        let files = self.build_memory_files(task, &payloads)?;
-        let mut request = self.request(task, spec, &config, lower)?;
+        let files = self.build_memory_files(task, payloads)?;
+        let mut request = self.request(&id, task, spec, &config, lower)?;
+        request.sandbox = whole.spec.is_group().then(|| sandbox.clone());
         let resolv_conf = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
         super::profile::apply(&spec.options, self.address, &resolv_conf, &mut request);
         request.limits = resolve_limits(task, progress).await?;
@@ -136,7 +157,7 @@ impl TaskRunner {
             false => {
                 let joined = self
                     .overlay
-                    .join(build_attach_request(&id, attachments, &spec.options.dns.servers))
+                    .join(build_attach_request(&sandbox, attachments, &spec.options.dns.servers))
                     .await;
                 Some(joined.context("cannot join the task's networks")?)
             }
@@ -163,18 +184,18 @@ impl TaskRunner {
         result
     }
 
-    /// Starts the task's container, after refreshing its secrets and configs from `assigned`: the spec may have changed
+    /// Starts a container, after refreshing its secrets and configs from `assigned`: the spec may have changed
     /// since the container was created, and a reboot removes those files.
     pub async fn start(
         &self,
-        task: TaskId,
+        id: ContainerId,
         assigned: Option<&AssignedTask>,
         progress: ProgressCallback<'_>,
     ) -> Result<()> {
+        let id = id.to_string();
         if let Some(assigned) = assigned {
-            self.change_files(assigned).await?;
+            self.change_files(&id, assigned).await?;
         }
-        let id = container_id(task);
         let container = self.executor.inspect(&id)?;
         self.api_sockets.open(&self.executor, &container).await?;
         // A container may have been prepared long ago, and its file systems may have hung since.
@@ -211,20 +232,40 @@ impl TaskRunner {
         started.await.context("panic while starting the container")?
     }
 
-    /// Changes the resource limits, secrets and configs of a running container.
+    /// Changes the resource limits, secrets and configs of a running task.
     pub async fn update_in_place(&self, task: &AssignedTask) -> Result<()> {
-        let changed = self.change_files(task).await;
+        let mut result = Ok(());
+        for index in 0..task.spec.containers.len() {
+            result = result.and(self.update_container(task, index).await);
+        }
+        result
+    }
+
+    /// Updates one container. In a group, a container that is not running is updated when it starts.
+    pub(super) async fn update_container(&self, whole: &AssignedTask, index: usize) -> Result<()> {
+        let (id, task) = (whole.id.container(index).to_string(), &*whole.for_container(index));
+        if whole.spec.is_group() && !matches!(self.executor.inspect(&id)?.state, executor::State::Running(_))
+        {
+            return Ok(());
+        }
+        let changed = self.change_files(&id, task).await;
         // The limits are updated even if the files could not be changed.
         let limits = resolve_limits(task, &|_| ()).await?;
-        self.executor.update(&container_id(task.id), limits).await?;
+        self.executor.update(&id, limits).await?;
         changed
+    }
+
+    /// Stops a task that is not a prepared group.
+    pub async fn stop(&self, task: TaskId, grace: Duration) -> Option<Observation> {
+        self.stop_container(task.container(0), grace).await
     }
 
     /// Signals the container to stop, and kills it after `grace`. The exit is reported as an event. If no container is
     /// running, returns the observation directly.
-    pub async fn stop(&self, task: TaskId, grace: Duration) -> Option<Observation> {
+    pub(super) async fn stop_container(&self, id: ContainerId, grace: Duration) -> Option<Observation> {
+        let (task, id) = (id.task, id.to_string());
         let nothing = Some(Observation::Ended { exit_code: None, error: String::new() });
-        let container = self.executor.inspect(&container_id(task));
+        let container = self.executor.inspect(&id);
         if let Ok(executor::Container { state: executor::State::Running(running), .. }) = container
             && !grace.is_zero()
         {
@@ -234,9 +275,9 @@ impl TaskRunner {
             )
             .await;
         }
-        match self.executor.stop(&container_id(task), grace).await {
+        match self.executor.stop(&id, grace).await {
             Ok(Some(_)) => {
-                self.event_log.record_container_event(&self.executor, &container_id(task), "stop", &[]);
+                self.event_log.record_container_event(&self.executor, &id, "stop", &[]);
                 None
             }
             Ok(None) => nothing,
@@ -249,7 +290,7 @@ impl TaskRunner {
             }
             Err(error) => {
                 tracing::warn!(%task, %error, "cannot stop the task; killing it");
-                match self.executor.kill(&container_id(task), nix::libc::SIGKILL).await {
+                match self.executor.kill(&id, nix::libc::SIGKILL).await {
                     Ok(()) => None,
                     Err(_) => nothing,
                 }
@@ -257,16 +298,26 @@ impl TaskRunner {
         }
     }
 
-    /// Removes the task's container, its sandbox and its lease on the image.
+    /// Removes the task's containers, its sandbox and its leases on images.
     pub async fn remove(&self, task: TaskId) -> Result<()> {
-        let id = container_id(task);
+        let count = match self.executor.inspect(&container_id(task)) {
+            Ok(first) => group_store::parse_layout(&first).map_or(1, |layout| layout.containers.len()),
+            // An interrupted preparation or removal may have left any of the others.
+            Err(_) => CONTAINERS_MAX.into(),
+        };
+        for index in 0..count {
+            self.remove_container(task.container(index).to_string()).await?;
+        }
+        self.overlay.detach(&task.to_string()).await.context("cannot remove the task's network")
+    }
+
+    async fn remove_container(&self, id: String) -> Result<()> {
         self.executor.remove(&id).await?;
         self.api_sockets.close(&id);
         let (volumes, container) = (self.volumes.clone(), id.clone());
         let unmounted = crate::background::spawn_blocking(move || volumes.unmount(&container));
         unmounted.await.context("the volume store panicked")?;
         self.remove_anonymous_volumes(Some(id.clone())).await?;
-        self.overlay.detach(&id).await.context("cannot remove the task's network")?;
         let (store, holder) = (self.images.clone(), image_lease_holder(&id));
         run_blocking(move || store.release(&holder)).await
     }
@@ -315,6 +366,7 @@ impl TaskRunner {
 
     fn request(
         &self,
+        id: &str,
         task: &AssignedTask,
         spec: &ContainerSpec,
         config: &ImageConfig,
@@ -322,7 +374,7 @@ impl TaskRunner {
     ) -> Result<ContainerRequest> {
         let machine = crate::machine::hostname();
         let placeholders = Placeholders::new(task, &self.node, &machine);
-        let mut request = ContainerRequest::new(container_id(task.id), lower, command(spec, config)?);
+        let mut request = ContainerRequest::new(id, lower, command(spec, config)?);
         request.env = self.build_env(task, spec, config, &placeholders);
         request.user = spec.user.clone().unwrap_or_else(|| config.user.clone());
         request.workdir = spec.workdir.clone().unwrap_or_else(|| config.working_dir.clone());
@@ -382,6 +434,9 @@ impl TaskRunner {
     ) -> Result<Vec<VolumePin>> {
         let machine = crate::machine::hostname();
         let placeholders = Placeholders::new(task, &self.node, &machine);
+        // Containers do not share anonymous volumes, even at the same path.
+        let owner = if request.id == container_id(task.id) { "" } else { spec.name.as_str() };
+        self.expand_subpaths(task, spec, request)?;
         let declared = image_volume_mounts(config, spec, request)?;
         let (mut holds, is_restricted) = (Vec::new(), spec.options.restricts_volumes);
         for mount in spec.mounts.iter().chain(&declared) {
@@ -399,7 +454,9 @@ impl TaskRunner {
             let is_persistent =
                 source.is_empty() && !prefix.is_empty() && spec.options.is_empty() && !read_only;
             let name = (!source.is_empty()).then(|| placeholders.expand(source));
-            let name = name.or_else(|| is_persistent.then(|| volume::slot_volume_name(prefix, target)));
+            let name = name.or_else(|| {
+                is_persistent.then(|| volume::slot_volume_name(prefix, &format!("{owner}{target}")))
+            });
             let namespace = namespace_of(&task.service_name).to_owned();
             let mut permit = None;
             if let Some(name) = &name {
@@ -422,7 +479,10 @@ impl TaskRunner {
                         .insert(format!("{}{name}", volume_reports::PLACEHOLDER_LABEL), String::new());
                 }
             }
-            let (layers, no_copy, mut spec) = (request.lower_dirs.clone(), *no_copy, spec.clone());
+            // The image's files at the target do not belong in the root of a volume that is mounted in part.
+            let no_copy = *no_copy || request.options.subpaths.contains_key(target);
+            let is_local = spec.options.is_empty() && !read_only;
+            let (layers, mut spec) = (request.lower_dirs.clone(), spec.clone());
             for value in spec.labels.values_mut().chain(spec.options.values_mut()) {
                 *value = placeholders.expand(value);
             }
@@ -460,6 +520,7 @@ impl TaskRunner {
                 source = self.prepare_merge(task, (&name, upload), source, progress).await?;
             }
             let (target, readonly) = (target.clone(), *read_only);
+            request.local_volumes.extend(is_local.then(|| (name.clone(), source.clone())));
             request.labels.insert(format!("{}{:03}", volume::LABEL_PREFIX, holds.len()), name);
             request.mounts.push(executor::Mount::Bind { source, target, readonly });
             holds.push(hold);

@@ -53,6 +53,20 @@ struct Lookup<'a> {
     includes_private: bool,
 }
 
+/// The platforms in both lists. An empty list stands for all platforms.
+fn common_platforms<P: PartialEq>(mut one: Vec<P>, other: Vec<P>) -> Result<Vec<P>, tonic::Status> {
+    if one.is_empty() {
+        return Ok(other);
+    }
+    one.retain(|platform| other.is_empty() || other.contains(platform));
+    if one.is_empty() {
+        return Err(tonic::Status::failed_precondition(
+            "the images of the task's containers have no platform in common; use images for the same architecture",
+        ));
+    }
+    Ok(one)
+}
+
 impl Control {
     /// The manager where a request originated: this manager, or the manager that forwarded the request.
     pub(super) fn origin_node<T>(&self, request: &Request<T>) -> String {
@@ -81,10 +95,11 @@ impl Control {
         let lookup = Lookup { origin_node, namespace, includes_private };
         let has_chosen_platforms = spec.has_chosen_platforms();
         let task = Arc::make_mut(&mut spec.task);
-        // A node must be able to run all containers of a task; the first container's platforms are used for all.
+        // A node must be able to run all containers of a task.
         let mut platforms = None;
+        let mut keeps_an_image = false;
         for (index, container) in task.containers.iter_mut().enumerate() {
-            let same = before.and_then(|before| before.task.containers.get(index));
+            let same = before.and_then(|before| before.task.matching_container(index, &container.name));
             // The Docker CLI adds the default tag even when it only scales, which must not count as a new image.
             if let Some(same) = same.filter(|_| !caller.is_cluster_admin())
                 && container.image.strip_suffix(":latest") == Some(same.image.as_str())
@@ -96,6 +111,7 @@ impl Control {
             if container.image_digest.is_some()
                 && same.is_some_and(|same| same.image_digest == container.image_digest)
             {
+                keeps_an_image = true;
                 continue;
             }
             // An operator's restart keeps the image, and admission rejects a new one that is not allowed.
@@ -125,6 +141,8 @@ impl Control {
                         Some(before) => Some(before.task.placement.platforms.clone()),
                         None => self.find_platforms(lookup, &container.image).await,
                     };
+                } else {
+                    keeps_an_image |= index == 0;
                 }
                 continue;
             }
@@ -137,7 +155,7 @@ impl Control {
                     resolution.images.push(format!("{} is {}, {from}", container.image, rswarm_control::images::short_digest(&image.digest)));
                     resolution.warnings.extend(warning);
                     container.image_digest = Some(image.digest);
-                    platforms = Some(image.platforms);
+                    platforms = Some(common_platforms(platforms.unwrap_or_default(), image.platforms)?);
                 }
                 Err(UnresolvedImage::NotFound(message)) if !was_unknown => {
                     return Err(tonic::Status::failed_precondition(format!(
@@ -153,7 +171,8 @@ impl Control {
             }
         }
         if let Some(platforms) = platforms.filter(|_| !has_chosen_platforms) {
-            task.placement.platforms = platforms;
+            let kept = if keeps_an_image { task.placement.platforms.clone() } else { Vec::new() };
+            task.placement.platforms = common_platforms(kept, platforms)?;
         }
         image_access::mark_private_images(&state, caller, spec, before);
         Ok(resolution)

@@ -13,11 +13,12 @@ use rswarm_containers::executor::NAME_LABEL;
 use rswarm_containers::image::{Credentials, Reference, RegistrySettings, Store, is_builtin};
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::host_access::{self, HostAccess};
+use rswarm_control::ids::ContainerId;
 use rswarm_control::model::{
     ALL_NAMESPACES, ContainerSpec, DEFAULT_NAMESPACE, QualifiedName, ServiceSpec, namespace_of,
 };
 use rswarm_control::state::State;
-use rswarm_control::{TaskId, audit, image_access, namespaces};
+use rswarm_control::{audit, image_access, namespaces};
 use std::sync::Arc;
 use tonic::{Request, Status};
 
@@ -125,7 +126,7 @@ impl LocalCall {
     fn sees_container(&self, id: &str, name: &str) -> bool {
         let is_left_over = || {
             let (Ok(id), Some(state), Ok(member)) =
-                (id.parse::<TaskId>(), self.full_state(), self.daemon.member())
+                (id.parse::<ContainerId>().map(|id| id.task), self.full_state(), self.daemon.member())
             else {
                 return false;
             };
@@ -174,7 +175,7 @@ impl LocalCall {
         }
         let unknown =
             || Status::failed_precondition("this node does not know the container's task: try again");
-        let id: TaskId = id.parse().map_err(|_| unknown())?;
+        let ContainerId { task: id, .. } = id.parse().map_err(|_| unknown())?;
         if let Some(state) = self.full_state() {
             return host_access::check_entry(&state, &self.caller, state.task(id).ok_or_else(unknown)?)
                 .map_err(rejected);

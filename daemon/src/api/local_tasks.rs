@@ -30,7 +30,7 @@ pub(super) fn with_local_reports(state: Arc<State>, member: &Member) -> Arc<Stat
 /// worker that has not heard from a leader since its daemon started.
 pub(super) fn summarize_local_tasks(member: &Member, caller: &Caller) -> pb::LocalTasks {
     let containers = member.host_services().executor.list().into_iter();
-    let containers = containers.filter(|one| !rswarm_builder::is_step(&one.id));
+    let containers = containers.filter(|one| one.id.parse::<rswarm_control::TaskId>().is_ok());
     let containers =
         containers.filter(|one| caller.sees(one.labels.get(NAME_LABEL).map_or("", String::as_str)));
     let running: BTreeSet<String> =

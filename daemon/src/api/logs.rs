@@ -4,7 +4,7 @@ use crate::manager::cluster::StateView;
 use crate::rpc::Sink;
 use crate::rpc::dial::{Dialer, Purpose};
 use rswarm_control::ids::{NodeId, ServiceId, TaskId};
-use rswarm_control::model::{Observed, Task};
+use rswarm_control::model::{Observed, Task, split_container_name};
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
@@ -109,12 +109,16 @@ pub async fn collect(
     dialer: Arc<Dialer>,
     sink: Sink<pb::LogLine>,
 ) {
-    let node_request = |task: &Task, tail: i64| pb::TaskLogsRequest {
-        task_id: task.id.to_string(),
-        follow: request.follow,
-        tail,
-        since_ms: request.since_ms,
-        until_ms: request.until_ms,
+    let (_, container) = split_container_name(&request.of);
+    // Tasks of other revisions may lack the container.
+    let node_request = |task: &Task, tail: i64| {
+        Some(pb::TaskLogsRequest {
+            task_id: task.id.container(task.spec.find_container(container).ok()?).to_string(),
+            follow: request.follow,
+            tail,
+            since_ms: request.since_ms,
+            until_ms: request.until_ms,
+        })
     };
     if request.follow {
         follow_logs(
@@ -136,7 +140,7 @@ pub async fn collect(
     let mut streams = Vec::new();
     for source in sources {
         let (sender, receiver) = mpsc::channel(LINE_BUFFER);
-        let node_request = node_request(&source.task, request.tail);
+        let Some(node_request) = node_request(&source.task, request.tail) else { continue };
         crate::background::spawn(read(source, node_request, dialer.clone(), sender));
         streams.push(receiver);
     }
@@ -147,7 +151,7 @@ pub async fn collect(
 async fn follow_logs(
     view: StateView,
     wanted: LogSelection,
-    node_request: impl Fn(&Task, bool) -> pb::TaskLogsRequest,
+    node_request: impl Fn(&Task, bool) -> Option<pb::TaskLogsRequest>,
     dialer: Arc<Dialer>,
     sink: Sink<pb::LogLine>,
 ) {
@@ -165,7 +169,7 @@ async fn follow_logs(
         }
         for source in sources {
             if followed.insert(source.task.id) {
-                let node_request = node_request(&source.task, !first);
+                let Some(node_request) = node_request(&source.task, !first) else { continue };
                 crate::background::spawn(read(source, node_request, dialer.clone(), sink.clone()));
             }
         }

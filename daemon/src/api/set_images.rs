@@ -22,7 +22,8 @@ pub(super) fn keep_existing_digests(state: &State, set: &mut DeclaredSet, resolv
 /// Copies image digests from the previous spec for containers whose image name is unchanged.
 fn keep_digests(spec: &mut ServiceSpec, before: &ServiceSpec) {
     let task = Arc::make_mut(&mut spec.task);
-    for (container, same) in task.containers.iter_mut().zip(&before.task.containers) {
+    for (index, container) in task.containers.iter_mut().enumerate() {
+        let Some(same) = before.task.matching_container(index, &container.name) else { continue };
         if container.image == same.image && container.image_digest.is_none() && same.image_digest.is_some() {
             container.image_digest.clone_from(&same.image_digest);
             container.uses_private_images = same.uses_private_images;

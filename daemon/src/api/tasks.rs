@@ -7,7 +7,7 @@ use crate::rpc::{Reply, Stream};
 use futures_util::{StreamExt, stream};
 use rswarm_control::access::Action;
 use rswarm_control::admission::{find_running_task, find_started_task};
-use rswarm_control::model::{Observed, Task};
+use rswarm_control::model::{Observed, Task, split_container_name};
 use rswarm_control::{host_access, image_access};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::agent_client::AgentClient;
@@ -21,6 +21,8 @@ use tonic::{Code, Request, Response, Status, Streaming};
 /// A task, and a connection to its node.
 struct TaskConnection {
     task: Arc<Task>,
+    /// The index of the selected container.
+    container: usize,
     node_name: String,
     agent: AgentClient<Channel>,
 }
@@ -36,11 +38,13 @@ impl Control {
     ) -> Result<TaskConnection, Status> {
         let state = self.read_linearizable().await?;
         let find = if allows_exited { find_started_task } else { find_running_task };
+        let (text, container) = split_container_name(text);
         let task = find(&state, text).map_err(rejected)?;
         self.require_on(action, &task.service_name)?;
         if !matches!(action, Action::ReadMetrics | Action::SignalTask) {
             host_access::check_entry(&*self.unrestricted_state()?, self.caller(), &task).map_err(rejected)?;
         }
+        let container = task.spec.find_container(container).map_err(Status::not_found)?;
         let node = task.node.and_then(|node| state.node(node));
         let runs = matches!(task.observed, Observed::Starting | Observed::Running);
         let Some(node) = node.filter(|_| runs || allows_exited && task.observed.is_terminal()) else {
@@ -54,11 +58,23 @@ impl Control {
         // Uses the bulk connection, so that other calls do not queue behind the copied data.
         let channel = self.dialer()?.probed_channel(&node.id.to_string(), &node.addr, Purpose::Bulk).await;
         let channel = channel.map_err(|error| Status::unavailable(format!("{error:#}")))?;
-        Ok(TaskConnection { task, node_name: node.hostname.clone(), agent: AgentClient::new(channel) })
+        Ok(TaskConnection {
+            task,
+            container,
+            node_name: node.hostname.clone(),
+            agent: AgentClient::new(channel),
+        })
     }
 }
 
 impl TaskConnection {
+    fn audit_detail(&self, detail: String) -> String {
+        match self.container {
+            0 => detail,
+            index => format!("container={} {detail}", self.task.spec.containers[index].name),
+        }
+    }
+
     /// Adds the node's name to a connection error. Errors returned by the node itself are left unchanged.
     fn with_node_name(&self, status: Status) -> Status {
         if status.code() != Code::Unavailable {
@@ -82,8 +98,8 @@ impl pb::tasks_server::Tasks for Control {
             matches!(&open.stream_kind, Some(StreamKind::Copy(stream_kind)) if !stream_kind.into);
         let (action, audited, detail) = describe_stream(&open)?;
         let mut found = self.task_on_node(&open.task, action, allows_exited).await?;
-        self.audit_call(audited, &found.task.name(), detail);
-        let open = pb::EnterOpen { task: found.task.id.to_string(), ..open };
+        self.audit_call(audited, &found.task.name(), found.audit_detail(detail));
+        let open = pb::EnterOpen { task: found.task.id.container(found.container).to_string(), ..open };
         let first = pb::EnterInput { what: Some(Input::Open(open)) };
         let rest = tokio_stream::StreamExt::map_while(input, Result::ok);
         let output = found.agent.enter(stream::iter([first]).chain(rest)).await;
@@ -105,11 +121,12 @@ impl pb::tasks_server::Tasks for Control {
         };
         let mut found = self.task_on_node(&query.task, action, is_commit).await?;
         if let Some(audited) = audited {
-            self.audit_call(audited, &found.task.name(), String::new());
+            self.audit_call(audited, &found.task.name(), found.audit_detail(String::new()));
         }
-        let mut query = pb::TaskActionRequest { task: found.task.id.to_string(), ..query };
+        let mut query =
+            pb::TaskActionRequest { task: found.task.id.container(found.container).to_string(), ..query };
         if query.what() == What::Stop && query.grace_ns.is_none() {
-            let container = found.task.spec.containers.first();
+            let container = found.task.spec.containers.get(found.container);
             query.grace_ns = container.map(|of| u64::try_from(of.stop_grace.as_nanos()).unwrap_or(u64::MAX));
         }
         if is_commit {

@@ -51,6 +51,7 @@ mod tests {
             health: Health::Healthy,
             ready: None,
             closed_ports: Vec::new(),
+            containers: Vec::new(),
             exposed_port: 80,
             reason: None,
         };

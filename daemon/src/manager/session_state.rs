@@ -254,6 +254,7 @@ mod tests {
                 health: Health::Unchecked,
                 ready: None,
                 closed_ports: Default::default(),
+                containers: Vec::new(),
                 exposed_port: Default::default(),
                 reason: None,
             };

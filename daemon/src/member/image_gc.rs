@@ -144,9 +144,15 @@ async fn collect(member: &Member, is_out_of_space: bool) -> Result<usize> {
         timeout(LEADER_TIMEOUT, needed_images(member)).await.context("the leader did not respond")??;
     let (images, containers) =
         (member.host_services().images.clone(), member.host_services().executor.list());
+    let assignment = member.agent().assignment();
+    let may_restart = move |container: &rswarm_containers::executor::Container| {
+        let id = container.id.parse::<rswarm_control::ids::ContainerId>().ok();
+        crate::agent::is_in_group(container)
+            && id.and_then(|id| assignment.tasks.get(&id.task)).is_none_or(|task| !task.is_terminal)
+    };
     let find = move || {
         // An exited container is kept for its logs, but must not also pin the image of an old revision.
-        for ended in containers.iter().filter(|container| matches!(container.state, State::Exited(_))) {
+        for ended in containers.iter().filter(|it| matches!(it.state, State::Exited(_)) && !may_restart(it)) {
             images.release(&image_lease_holder(&ended.id))?;
         }
         let mut candidates = Vec::new();

@@ -1,6 +1,6 @@
 //! Connections whose other end is known.
 
-use rswarm_control::ids::{NodeId, TaskId};
+use rswarm_control::ids::{ContainerId, NodeId};
 use rswarm_control::model::Identity;
 use std::io;
 use std::net::SocketAddr;
@@ -28,7 +28,7 @@ pub enum Peer {
     /// A server in the daemon's own process, such as the Docker API. It may name the address of its client.
     OwnProcess(Arc<Identity>),
     /// A client in a container, on the container's own API socket.
-    Container { task: TaskId, identity: Arc<Identity> },
+    Container { task: ContainerId, identity: Arc<Identity> },
     /// A client on the control port. `node` is the identity in its certificate, if it has one; `expired` is whether the
     /// certificate had expired when the client connected.
     Remote { addr: SocketAddr, node: Option<NodeId>, expired: bool },

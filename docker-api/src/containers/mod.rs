@@ -77,7 +77,11 @@ impl Containers {
 
     /// Finds the container that `text` names. A task's name refers to its most recent container.
     pub(crate) fn find(&self, text: &str) -> Result<&Container, Failure> {
-        self.find_by(text, |container| vec![container.id.clone(), container.state.task.clone()])
+        self.find_by(text, |container| {
+            let task =
+                (container.is_first() || container.state.task == text).then(|| container.state.task.clone());
+            std::iter::once(container.id.clone()).chain(task).collect()
+        })
     }
 
     /// The containers on a network, by their IDs.
@@ -93,12 +97,13 @@ impl Containers {
                 .with("IPv6Address", "");
             Some((container.id.clone(), endpoint.into()))
         };
-        Value::Map(self.all.iter().filter_map(endpoint).collect())
+        Value::Map(self.all.iter().filter(|it| it.is_first()).filter_map(endpoint).collect())
     }
 
     fn find_by(&self, text: &str, ids: impl Fn(&Container) -> Vec<String>) -> Result<&Container, Failure> {
         let text = text.trim_start_matches('/');
-        let of_task = self.all.iter().filter(|container| container.state.name == text);
+        let of_task =
+            self.all.iter().filter(|container| container.state.name == text && container.is_first());
         match of_task.max_by_key(|container| (container.is_running_or_paused(), container.created_at_ms())) {
             Some(container) => Ok(container),
             None => find("container", text, &self.all, |container| (ids(container), vec![container.name()])),

@@ -253,6 +253,7 @@ mod tests {
             addresses: vec![(network, address)],
             resource_claims: Default::default(),
             registry_credential: None,
+            other_credentials: Default::default(),
             depends_on: Vec::new(),
             storage: Default::default(),
         };

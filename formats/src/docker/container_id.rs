@@ -1,15 +1,21 @@
 //! Container IDs for Docker clients: task IDs, in the format that the clients expect.
 
 use rswarm_control::TaskId;
+use rswarm_control::ids::ContainerId;
 
 /// The id of a task's container: 64 hexadecimal digits.
 pub fn container_id(task: TaskId) -> String {
     format!("{:016x}", task.0).repeat(4)
 }
 
+/// The id of any container of a task. It differs from the others in its first digits, which clients display.
+pub fn from_container(id: ContainerId) -> String {
+    container_id(if id.index == 0 { id.task } else { TaskId::mint(id.task.0, id.index.into()) })
+}
+
 /// Converts a task ID string to a container ID. Other strings are returned unchanged.
 pub fn from_task_id_text(task: &str) -> String {
-    task.parse().map_or_else(|_| task.to_owned(), container_id)
+    task.parse().map_or_else(|_| task.to_owned(), from_container)
 }
 
 #[cfg(test)]

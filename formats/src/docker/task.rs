@@ -93,12 +93,23 @@ fn status(task: &Task, service: Option<&Service>) -> Struct {
     let ports = ports.into_iter().flatten().filter(|port| port.mode == PortMode::Host);
     let state = state(task.observed);
     let message = if task.status.message.is_empty() { state } else { &task.status.message };
+    let containers = task.container_statuses().enumerate().map(|(index, (spec, status))| {
+        Struct::new("ContainerStatus")
+            .with("Name", &spec.name)
+            .with("ContainerID", super::container_id::from_container(task.id.container(index)))
+            .with("State", status.state.word())
+            .with("Ready", status.ready)
+            .with("RestartCount", status.restarts)
+            .with("ExitCode", status.exit_code.unwrap_or(0))
+            .with_nonempty("LastExit", crate::terminal::escape(&status.last_exit))
+    });
     Struct::new("TaskStatus")
         .with("Timestamp", Value::time_ms(task.status.at.0))
         .with("State", state)
         .with("Message", crate::terminal::escape(message))
         .with_nonempty("Err", crate::terminal::escape(&error(task)))
         .with_nonempty("ContainerStatus", is_begun.then(container))
+        .with_nonempty("Containers", containers.collect::<Vec<_>>())
         .with(
             "PortStatus",
             Struct::new("PortStatus")

@@ -58,7 +58,7 @@ pub(super) fn metrics(facts: &MetricsSnapshot) -> Metrics {
             ("container.image.name", container.spec().map_or("", |spec| spec.image.as_str())),
             ("container.runtime", "rswarm"),
             ("rswarm.service.name", label("com.docker.swarm.service.name")),
-            ("rswarm.task.id", &container.state.task),
+            ("rswarm.task.id", container.task_id()),
             ("rswarm.stack.name", &container.state.owner),
         ]);
         let resource = Resource { attributes: [of_container, attributes(host)].concat() };

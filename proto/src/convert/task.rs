@@ -3,7 +3,7 @@
 use super::{Invalid, OnWire, field, nested, pair, required};
 use crate::v1 as pb;
 use rswarm_control::model::{
-    Actor, PendingReason, ResourceClaims, Slot, Step, Task, TaskReason, TaskSpec, TaskStatus,
+    Actor, ContainerRole, PendingReason, ResourceClaims, Slot, Step, Task, TaskReason, TaskSpec, TaskStatus,
 };
 use rswarm_control::{NetworkId, NodeId, Report};
 use std::net::Ipv4Addr;
@@ -26,6 +26,17 @@ macro_rules! reason_codes {
     )+};
 }
 reason_codes!(PendingReason, TaskReason);
+
+/// Sent by name, and omitted for a main container.
+impl OnWire<String> for ContainerRole {
+    fn to_wire(&self) -> String {
+        if *self == Self::Main { String::new() } else { self.word().to_owned() }
+    }
+
+    fn from_wire(wire: String) -> Result<Self, Invalid> {
+        if wire.is_empty() { Ok(Self::Main) } else { Ok(Self::of(&wire).ok_or(crate::Problem::Missing)?) }
+    }
+}
 
 impl From<&Task> for pb::Task {
     fn from(task: &Task) -> Self {
@@ -197,6 +208,7 @@ impl From<&Report> for pb::TaskReport {
             ready,
             exposed_port,
             closed_ports,
+            containers,
             reason,
         } = report;
         let status = pb::TaskStatus {
@@ -207,6 +219,7 @@ impl From<&Report> for pb::TaskReport {
             health: health.to_wire(),
             exposed_port: exposed_port.to_wire(),
             closed_ports: closed_ports.to_wire(),
+            containers: containers.to_wire(),
             reason: reason.to_wire(),
             ..pb::TaskStatus::default()
         };
@@ -219,8 +232,18 @@ impl From<&Report> for pb::TaskReport {
 /// # Errors
 /// If the message names no task, or has an invalid state.
 pub fn decode_report(node: NodeId, wire: pb::TaskReport) -> Result<Report, Invalid> {
-    let TaskStatus { message, error, exit_code, pid, health, exposed_port, closed_ports, reason, .. } =
-        field("status", wire.status)?;
+    let TaskStatus {
+        message,
+        error,
+        exit_code,
+        pid,
+        health,
+        exposed_port,
+        closed_ports,
+        containers,
+        reason,
+        ..
+    } = field("status", wire.status)?;
     let (task, observed) = (field("task_id", wire.task_id)?, field("observed", wire.observed)?);
     Ok(Report {
         task,
@@ -235,6 +258,7 @@ pub fn decode_report(node: NodeId, wire: pb::TaskReport) -> Result<Report, Inval
         exposed_port,
         closed_ports,
         reason,
+        containers,
     })
 }
 

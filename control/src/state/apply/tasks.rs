@@ -19,18 +19,18 @@ impl Transaction {
         let Some(service) = self.state.service(new.service) else {
             return stale_error(format!("service {} is gone", new.service));
         };
-        if service.spec_version != new.spec_version {
+        let Some(spec) = service.spec_for_version(new.spec_version) else {
             return stale_error(format!("service {} has changed", service.spec.name));
-        }
+        };
         // A task with a readiness probe is not ready before the probe has succeeded.
-        let unready = service.spec.task.containers.iter().any(|container| container.readiness.is_some());
+        let unready = spec.task.containers.iter().any(|container| container.readiness.is_some());
         let task = Task {
             id: new.id,
             meta,
             service: new.service,
             service_name: service.spec.name.clone(),
             slot: new.slot,
-            spec: service.spec.task.clone(),
+            spec: spec.task.clone(),
             spec_version: new.spec_version,
             node: None,
             desired: new.desired,
@@ -262,6 +262,12 @@ impl Transaction {
             task.status.pid = report.pid;
             task.status.exposed_port = report.exposed_port;
             task.status.closed_ports.clone_from(&report.closed_ports);
+            let restarts = task.container_restarts();
+            task.status.containers.clone_from(&report.containers);
+            if task.container_restarts() > restarts {
+                task.status.first_restart_at.get_or_insert(at);
+                task.status.last_restart_at = Some(at);
+            }
         })?;
         self.release_if_stopped(report.task);
         Ok(())
@@ -285,6 +291,7 @@ impl Transaction {
             // Keep the reason code only if it belongs to an error, which outlives the message.
             task.status.reason = task.status.reason.filter(|_| !task.status.error.is_empty());
             task.status.pid = None;
+            task.status.containers.clear();
             task.note.clear();
             task.status.pending_reason = None;
         })?;

@@ -92,3 +92,31 @@ fn a_change_outside_the_task_keeps_the_defaults() -> Outcome {
     assert_rejected(submit(world, &update(web(2, |task| task.force = 1))), "changes the default limits");
     Ok(())
 }
+
+#[test]
+fn policies_defaults_and_reservations_cover_every_container() -> Outcome {
+    use rswarm_control::model::{ContainerRole, ContainerSpec};
+    let world = &mut cluster(&[]);
+    let group = |replicas| {
+        web(replicas, |task| {
+            task.resources.limits.memory_bytes = 16 * MIB;
+            for (role, mib) in
+                [(ContainerRole::Sidecar, 8), (ContainerRole::Init, 20), (ContainerRole::Main, 10)]
+            {
+                let mut container =
+                    ContainerSpec { name: format!("c{mib}"), role, ..ContainerSpec::new("x") };
+                container.resources.reservations.memory_bytes = mib * MIB;
+                task.containers.push(container);
+            }
+        })
+    };
+    assert_eq!(group(1).task.total_reservations().memory_bytes, 28 * MIB);
+    assert_eq!(rswarm_control::level::required_by_task(&group(1).task), 7);
+    configure(world, |it| it.container_max.memory_bytes = 64 * MIB);
+    assert!(create(world, group(1)).is_err(), "only the first container has a limit");
+    configure(world, |it| it.defaults.limits.memory_bytes = 32 * MIB);
+    create(world, group(1))?;
+    submit(world, &update(group(2)))?;
+    assert_eq!(service(world).spec.task.container_resources(1).0.memory_bytes, 32 * MIB);
+    Ok(())
+}

@@ -1,6 +1,6 @@
 //! Runs the `before` and `after` hooks of a backup in a container of their service.
 
-use super::super::task_runner::{container_id, parse_task_id};
+use super::super::task_runner::parse_task_id;
 use super::super::volume_reports::container_volumes;
 use super::BackupHost;
 use super::record::{OwedHook, RunRecord};
@@ -85,7 +85,9 @@ impl BackupHost {
         tasks.retain(|task| {
             self.outbox.latest_report(*task).is_some_and(|it| it.observed() == pb::Observed::Running)
         });
-        let containers = tasks.into_iter().filter_map(|task| self.executor.inspect(&container_id(task)).ok());
+        let containers = self.executor.list().into_iter();
+        let containers =
+            containers.filter(|it| parse_task_id(&it.id).is_some_and(|task| tasks.contains(&task)));
         let running = containers.filter(|it| matches!(it.state, State::Running(_)));
         running.min_by_key(|it| !container_volumes(it).contains(volume)).map(|it| it.id)
     }

@@ -194,7 +194,7 @@ impl CounterSnapshot {
                 continue;
             };
             let used = usage_since(now, before.tasks.by_container.get(id), passed);
-            let reserved = task.spec.resources.reservations;
+            let reserved = task.spec.total_reservations();
             let per_second = pb::NamespaceUse {
                 cpu_seconds: used.nano_cpus as f64 / 1e9,
                 memory_byte_seconds: used.memory_bytes as f64,

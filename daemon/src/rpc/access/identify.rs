@@ -128,9 +128,10 @@ impl Claims {
 }
 
 fn task_identity(state: &State, node: NodeId, task: &HeaderValue) -> Option<Identity> {
-    let task = state.task(task.to_str().ok()?.parse().ok()?);
+    let id: rswarm_control::ids::ContainerId = task.to_str().ok()?.parse().ok()?;
+    let task = state.task(id.task);
     let task = task.filter(|task| task.node == Some(node) && task.is_live())?;
-    task.spec.containers.first()?.options.socket_identity(&task.service_name)
+    task.spec.containers.get(usize::from(id.index))?.options.socket_identity(&task.service_name)
 }
 
 /// Checks a call between nodes.

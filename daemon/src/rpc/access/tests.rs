@@ -97,7 +97,9 @@ fn every_rpc_needs_its_role_in_the_selected_namespace() {
             };
             let (identity, scope) = (Arc::new(identity(role, namespace)), (NAMESPACE, "default".as_bytes()));
             let (case, header) = (format!("{path} as {role} of {namespace}"), encode_identity(&identity));
-            for peer in [Peer::Client(identity.clone()), Peer::Container { task: TaskId(1), identity }] {
+            for peer in
+                [Peer::Client(identity.clone()), Peer::Container { task: TaskId(1).container(0), identity }]
+            {
                 assert_eq!(call(path, &peer, &[scope]).is_ok(), expected, "{case}");
             }
             if Rule::of(path).is_some_and(Rule::is_forwardable) {

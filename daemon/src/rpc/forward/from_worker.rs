@@ -5,14 +5,14 @@ use super::{FindLeader, RetryableRequest, send_request};
 use crate::rpc::access::TASK_HEADER;
 use crate::rpc::dial::root_cause;
 use http::HeaderValue;
-use rswarm_control::ids::TaskId;
+use rswarm_control::ids::ContainerId;
 use tonic::Status;
 use tonic::body::Body;
 
 /// Forwards a call on behalf of this task's container.
 pub(super) async fn forward_for_task(
     finder: &dyn FindLeader,
-    task: TaskId,
+    task: ContainerId,
     mut request: http::Request<Body>,
 ) -> http::Response<Body> {
     let task = HeaderValue::try_from(task.to_string()).expect("an id is ASCII");

@@ -6,6 +6,7 @@ use crate::docker::health::parse_test;
 use rswarm_control::model::{
     ContainerSpec, EnvVar, HealthSpec, HealthTest, Mount, Propagation, Readiness, VolumeSpec,
 };
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub(super) fn parse_spec(from: &mut Fields, before: &ContainerSpec) -> ContainerSpec {
@@ -16,8 +17,20 @@ pub(super) fn parse_spec(from: &mut Fields, before: &ContainerSpec) -> Container
         true => (before.image.clone(), before.image_digest.clone()),
         false => (named, None),
     };
+    let mut subpaths = BTreeMap::new();
+    let mounts = from.objects("Mounts", |from, _| mount(from, &before.mounts, &mut subpaths));
+    let keeps_subpaths = !from.has("Subpaths");
+    let mut options = profile::options(from, &before.options);
+    // A subpath that the client has not seen goes away with its mount.
+    options.subpaths.retain(|target, _| {
+        !keeps_subpaths || source_at(&mounts, target) == source_at(&before.mounts, target)
+    });
+    options.subpaths.extend(subpaths);
     ContainerSpec {
         name: before.name.clone(),
+        role: before.role,
+        awaits_healthy: before.awaits_healthy,
+        resources: before.resources,
         image,
         image_digest,
         uses_private_images: before.uses_private_images,
@@ -28,7 +41,7 @@ pub(super) fn parse_spec(from: &mut Fields, before: &ContainerSpec) -> Container
         hostname: from.text("Hostname"),
         user: from.text("User"),
         workdir: from.text("Dir"),
-        mounts: from.objects("Mounts", |from, _| mount(from, &before.mounts)),
+        mounts,
         stop_signal: from.text("StopSignal"),
         stop_grace: from.duration("StopGracePeriod").unwrap_or(ContainerSpec::new("").stop_grace),
         read_only: from.boolean("ReadOnly"),
@@ -38,11 +51,11 @@ pub(super) fn parse_spec(from: &mut Fields, before: &ContainerSpec) -> Container
         keeps_unhealthy: from.read_or_keep("KeepUnhealthy", &before.keeps_unhealthy, Fields::boolean),
         readiness: from
             .read_or_keep("Readiness", &before.readiness, |from, key| from.object(key, parse_readiness)),
-        options: profile::options(from, &before.options),
+        options,
     }
 }
 
-fn parse_env(from: &mut Fields) -> Vec<EnvVar> {
+pub(super) fn parse_env(from: &mut Fields) -> Vec<EnvVar> {
     let texts = from.strings("Env");
     let variable = |text: String| match text.split_once('=') {
         Some((name, value)) => Some(EnvVar { name: name.into(), value: value.into() }),
@@ -54,7 +67,14 @@ fn parse_env(from: &mut Fields) -> Vec<EnvVar> {
     texts.into_iter().filter_map(variable).collect()
 }
 
-fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
+fn source_at<'a>(mounts: &'a [Mount], target: &str) -> Option<&'a str> {
+    mounts.iter().find(|mount| mount.target() == target).map(|mount| match mount {
+        Mount::Bind { source, .. } | Mount::Volume { source, .. } => source.as_str(),
+        Mount::Tmpfs { .. } => "",
+    })
+}
+
+fn mount(from: &mut Fields, before: &[Mount], subpaths: &mut BTreeMap<String, String>) -> Option<Mount> {
     // This only applies to non-Linux hosts.
     from.skip(&["Consistency"]);
     let source = from.text("Source").unwrap_or_default();
@@ -81,7 +101,10 @@ fn mount(from: &mut Fields, before: &[Mount]) -> Option<Mount> {
             })
         }
         Some("volume") => {
-            let (no_copy, spec) = from.object("VolumeOptions", parse_volume_options);
+            let (no_copy, spec) = from.object("VolumeOptions", |from| {
+                subpaths.extend(from.text("Subpath").map(|path| (target.clone(), path)));
+                parse_volume_options(from)
+            });
             let former = before.iter().filter(|former| former.target() == target).find_map(Mount::upload);
             let upload = former.filter(|(volume, _)| *volume == source).map(|(_, upload)| upload.clone());
             let digest = from.object("Upload", |from| from.text("Path").and(from.text("Digest")));
@@ -140,7 +163,7 @@ fn parse_healthcheck(from: &mut Fields) -> HealthSpec {
     }
 }
 
-fn parse_readiness(from: &mut Fields) -> Option<Readiness> {
+pub(super) fn parse_readiness(from: &mut Fields) -> Option<Readiness> {
     let (test, interval, timeout) =
         (parse_health_test(from), from.duration("Interval"), from.duration("Timeout"));
     let retries = from.number("Retries");

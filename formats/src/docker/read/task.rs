@@ -5,7 +5,7 @@ use crate::docker::fields::Fields;
 use crate::short::parse_bytes;
 use rswarm_control::model::{Affinity, AffinityRule, Placement, PlacementPreference, Platform};
 use rswarm_control::model::{Bounds, ContainerSpec, IoBound, LogDriver, Resources, Swap, TaskResources};
-use rswarm_control::model::{RestartPolicy, TaskSpec};
+use rswarm_control::model::{ContainerRole, RestartPolicy, TaskSpec};
 use std::collections::BTreeMap;
 
 /// Reads everything but the networks.
@@ -16,14 +16,16 @@ pub(super) fn parse_spec(from: &mut Fields, before: &TaskSpec) -> TaskSpec {
     }
     let main = before.containers.first().cloned().unwrap_or_else(|| ContainerSpec::new(""));
     let mut container = from.object("ContainerSpec", |from| container::parse_spec(from, &main));
-    container.options.log = from.object("LogDriver", |from| LogDriver {
-        name: from.text("Name"),
-        options: from.string_map("Options"),
-    });
+    container.options.log = from.object("LogDriver", parse_log_driver);
+    let others = from.read_or_keep(
+        "Sidecars",
+        &before.containers.get(1..).unwrap_or_default().to_vec(),
+        |from, key| from.objects(key, |from, _| Some(parse_other_container(from, before))),
+    );
     TaskSpec {
-        containers: vec![container],
+        containers: std::iter::once(container).chain(others).collect(),
         resources: from.object("Resources", |from| parse_resources(from, &before.resources.bounds)),
-        restart: from.object("RestartPolicy", parse_restart_policy),
+        restart: from.object("RestartPolicy", |from| parse_restart_policy(from, &before.restart)),
         placement: from.object("Placement", |from| parse_placement(from, &before.placement)),
         networks: Vec::new(),
         addresses: before.addresses.clone(),
@@ -32,13 +34,31 @@ pub(super) fn parse_spec(from: &mut Fields, before: &TaskSpec) -> TaskSpec {
     }
 }
 
-fn parse_restart_policy(from: &mut Fields) -> RestartPolicy {
+fn parse_log_driver(from: &mut Fields) -> LogDriver {
+    LogDriver { name: from.text("Name"), options: from.string_map("Options") }
+}
+
+fn parse_other_container(from: &mut Fields, before: &TaskSpec) -> ContainerSpec {
+    let new = ContainerSpec { name: from.text("Name").unwrap_or_default(), ..ContainerSpec::new("") };
+    let mut container = container::parse_spec(from, before.matching_container(1, &new.name).unwrap_or(&new));
+    let role =
+        from.parse_with("Role", |text| ContainerRole::of(text).ok_or("expected main, init or sidecar"));
+    container.role = role.unwrap_or(ContainerRole::Sidecar);
+    container.awaits_healthy = from.boolean("AwaitHealthy");
+    container.resources.limits = from.object("Limits", parse_resource_amounts);
+    container.resources.reservations = from.object("Reservations", parse_resource_amounts);
+    container.options.log = from.object("LogDriver", parse_log_driver);
+    container
+}
+
+fn parse_restart_policy(from: &mut Fields, before: &RestartPolicy) -> RestartPolicy {
     let defaults = RestartPolicy::default();
     RestartPolicy {
         condition: from.parse_enum("Condition").unwrap_or(defaults.condition),
         delay: from.duration("Delay").unwrap_or(defaults.delay),
         max_attempts: from.count("MaxAttempts"),
         window: from.duration("Window").unwrap_or(defaults.window),
+        in_place: from.read_or_keep("InPlace", &before.in_place, Fields::boolean),
     }
 }
 
