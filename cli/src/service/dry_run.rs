@@ -46,6 +46,16 @@ impl DryRun {
     pub async fn print_plan(&self, cx: &mut Context, client: &mut Client, what: What) -> Result<()> {
         let request = pb::PlannedRequest { what: Some(what) };
         let plan = client.diagnostics.rehearse(request).await.into_message()?;
+        self.print_rehearsal(cx, client, plan).await
+    }
+
+    /// Prints the result of a dry run, and saves it for `--plan-out`.
+    pub async fn print_rehearsal(
+        &self,
+        cx: &mut Context,
+        client: &mut Client,
+        plan: pb::Rehearsal,
+    ) -> Result<()> {
         print_dry_run(cx, &plan, &volume_move_lines(client, &plan).await)?;
         if let Some(path) = &self.plan_out {
             let text = serde_json::to_string_pretty(&file(&plan))? + "\n";

@@ -77,6 +77,7 @@ impl Control {
         let (_, _, commit) =
             self.commit(request_id, AdmissionRequest::By { author, request: Box::new(operation) }).await?;
         let after = self.unrestricted_state()?;
+        self.follow_stack_change(&before, &former.set.owner).await?;
         let mut response = apply_set_response(&before, &after, commit, &former.set);
         response.warnings.extend(set_warnings(&after, &former.set));
         Ok(pb::ApplySetResponse { repeated, ..response })
@@ -93,6 +94,7 @@ impl Control {
         let repeated = is_repeated(&before, request_id);
         let (_, after, commit) =
             self.commit(request_id, AdmissionRequest::RemoveSet { owner: owner.clone() }).await?;
+        self.follow_stack_change(&before, &owner).await?;
         let set = DeclaredSet { owner, ..DeclaredSet::default() };
         Ok(pb::ApplySetResponse { repeated, ..apply_set_response(&before, &after, commit, &set) })
     }
