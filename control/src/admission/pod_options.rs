@@ -54,6 +54,7 @@ fn check_container(spec: &ContainerSpec) -> Result<(), Rejection> {
     let options = &spec.options;
     for (what, count) in [
         ("scratch volumes, content directories and field files", options.extra_targets().count()),
+        ("created bind sources", options.created_sources.len()),
         ("subpaths", options.subpaths.len()),
         ("field variables", options.field_env.len()),
         ("lifecycle hooks", options.post_start.len() + options.pre_stop.len()),
@@ -77,6 +78,9 @@ fn check_container(spec: &ContainerSpec) -> Result<(), Rejection> {
     }
     if let Some(file) = options.field_files.iter().find(|file| file.mode > 0o777) {
         return invalid(format!("field file: invalid file mode {:o}", file.mode));
+    }
+    if options.ready_delay > *PROBE_DURATION_RANGE.end() {
+        return invalid("readiness delay: must not exceed 24 h");
     }
     if options.fs_group.max(options.run_as_group) > Some(GROUP_MAX) {
         return invalid(format!("group IDs must not exceed {GROUP_MAX}"));

@@ -25,7 +25,7 @@ const MEMORY_BYTES_MIN: u64 = 4 << 20;
 /// Maximum number of rules of one kind in a placement: constraints, preferences, …
 const RULES_MAX: usize = 32;
 /// Maximum number of entries in an allow list.
-const ALLOW_MAX: usize = 128;
+const ALLOW_MAX: usize = Allow::LIST_MAX;
 /// Maximum number of aliases of a service on one network.
 const ALIASES_MAX: usize = 32;
 /// Maximum length of a string in a spec, in bytes.
@@ -429,7 +429,9 @@ fn check_allow_list(entries: &[Allow]) -> Result<(), Rejection> {
     }
     let mut seen = BTreeSet::new();
     for entry in entries {
-        name("allowed service", local_name(&entry.from))?;
+        if !entry.is_pattern() {
+            name("allowed service", local_name(&entry.from))?;
+        }
         if entry.port.is_some_and(|(port, _)| port == 0) {
             return invalid("allow from: invalid port 0");
         }

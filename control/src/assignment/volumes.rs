@@ -48,6 +48,15 @@ impl TaskStorage {
                 storage.create_paths.insert(used.source);
             }
         }
+        for container in &task.spec.containers {
+            let is_bound = |path: &&String| {
+                container
+                    .mounts
+                    .iter()
+                    .any(|mount| matches!(mount, Mount::Bind { source, .. } if source == *path))
+            };
+            storage.create_paths.extend(container.options.created_sources.iter().filter(is_bound).cloned());
+        }
         if task.restarts == 0 && task.meta.created_at <= service.meta.created_at.after(BIND_CREATION_WINDOW) {
             let inputs = task.spec.mounts().filter_map(Mount::read_only_data_path);
             let inputs = inputs.filter(|path| compose.is_some_and(|it| it.create_paths.contains(*path)));

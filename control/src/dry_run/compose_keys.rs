@@ -451,6 +451,9 @@ impl EntryBuilder<'_> {
             fs_group,
             run_as_group,
             run_as_non_root,
+            ready_delay,
+            ephemeral_bytes,
+            created_sources,
         } = profile;
         let lists = [
             ("group_add", groups),
@@ -485,6 +488,9 @@ impl EntryBuilder<'_> {
         }
         self.add_optional("expand-env", expands_variables.then_some(true));
         self.add_optional("liveness-only", liveness_only.then_some(true));
+        self.add_duration("ready-delay", Some(*ready_delay).filter(|it| !it.is_zero()));
+        self.add_optional("ephemeral-storage", ephemeral_bytes.map(DisplayBytes));
+        self.add_items("create_host_path", created_sources);
         self.add_optional("fs-group", *fs_group);
         self.add_optional("run-as-group", *run_as_group);
         self.add_optional("run-as-non-root", run_as_non_root.then_some(true));

@@ -93,6 +93,7 @@ fn of_mount(container: &ContainerSpec, mount: &Mount) -> Option<Setting> {
                 || *read_only && TIME_ZONE_FILES.contains(&source.as_str());
             let kind = if mount.is_docker_socket() { HostAccess::NodeSocket } else { HostAccess::BindMount };
             (!is_harmless
+                || container.options.created_sources.contains(source)
                 || container.options.subpaths.contains_key(target)
                 || *propagation != Propagation::Private)
                 .then(|| Setting::new(kind, "a bind mount of", source))

@@ -79,7 +79,7 @@ declare! {
         /// The address on the task's first network, or the node's with host networking.
         Ip = "task.ip",
         /// The task's namespace.
-        Namespace = "task.namespace",
+        NamespaceName = "task.namespace",
         /// The node's hostname.
         NodeName = "node.name",
         /// The node's advertised address.

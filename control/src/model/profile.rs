@@ -5,6 +5,7 @@ use super::{
 };
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 /// A placeholder for the address of the container's own node in `/etc/hosts` entries (Docker's `host-gateway`). No real
 /// machine has this address.
@@ -102,6 +103,12 @@ declare! {
         pub run_as_group: Option<u32> [level 7] [json "RunAsGroup" by render_group],
         /// Whether the container fails to start if its user is root.
         pub run_as_non_root: bool [level 7] [json "RunAsNonRoot"],
+        /// Time from the container's start to its first readiness probe.
+        pub ready_delay: Duration [level 7] [wire ready_delay_ns] [json "ReadyDelay"],
+        /// The size of the writable layer beyond which the container is stopped. It is polled, and needs no disk quotas.
+        pub ephemeral_bytes: Option<u64> [level 7] [json "EphemeralBytes"],
+        /// The sources of bind mounts that the node creates as directories if they are missing.
+        pub created_sources: Vec<String> [level 7] [json "CreatedSources"],
     }
 }
 

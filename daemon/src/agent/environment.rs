@@ -27,7 +27,7 @@ impl TaskRunner {
                 None => task.id.to_string().chars().take(12).collect(),
             },
             TaskField::Ip => task.addresses.first().map_or(self.address, |(_, ip)| (*ip).into()).to_string(),
-            TaskField::Namespace => namespace_of(&task.service_name).to_owned(),
+            TaskField::NamespaceName => namespace_of(&task.service_name).to_owned(),
             TaskField::NodeName => machine,
             TaskField::NodeIp => self.address.to_string(),
         }

@@ -33,6 +33,8 @@ const MESSAGE_CHARS_MAX: usize = 200;
 /// Labels that store a container's checks, so that a restarted daemon can resume checking without the managers.
 const HEALTH_LABEL: &str = "rswarm.health";
 const READINESS_LABEL: &str = "rswarm.readiness";
+/// A shim accepts no longer command.
+const COMMAND_BYTES_MAX: usize = 64 << 10;
 /// The shell for `CMD-SHELL` checks, if the image specifies none.
 const DEFAULT_SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
@@ -41,14 +43,14 @@ pub fn labels(spec: &ContainerSpec, config: &ImageConfig) -> Vec<(String, String
     let encode = |bytes: Vec<u8>| STANDARD_NO_PAD.encode(bytes);
     let health = spec.health.merge_with_image(&image_health_spec(config)).map(|check| {
         let check = HealthCheck {
-            probe: wrap_in_shell(check.probe, config),
+            probe: resolve_probe(check.probe, spec, config),
             recovers: spec.keeps_unhealthy,
             ..check
         };
         (HEALTH_LABEL.to_owned(), encode(pb::HealthCheck::from(&check).encode_to_vec()))
     });
     let readiness = spec.readiness.clone().map(|readiness| {
-        let readiness = Readiness { probe: wrap_in_shell(readiness.probe, config), ..readiness };
+        let readiness = Readiness { probe: resolve_probe(readiness.probe, spec, config), ..readiness };
         (READINESS_LABEL.to_owned(), encode(pb::Readiness::from(&readiness).encode_to_vec()))
     });
     health.into_iter().chain(readiness).chain(startup::labels(spec, config)).collect()
@@ -66,6 +68,22 @@ fn decode_label<W: Message + Default, M: TryFrom<W>>(
 ) -> Option<M> {
     let bytes = STANDARD_NO_PAD.decode(labels.get(name)?).ok()?;
     M::try_from(W::decode(bytes.as_slice()).ok()?).ok()
+}
+
+/// Completes a probe's command. As in Kubernetes, `$(NAME)` there refers only to literal variables.
+fn resolve_probe(mut probe: Probe, spec: &ContainerSpec, config: &ImageConfig) -> Probe {
+    if let (Probe::Command(args), true) = (&mut probe, spec.options.expands_variables) {
+        let env = spec.env.iter().map(|it| (it.name.clone(), it.value.clone())).collect();
+        let mut remaining = COMMAND_BYTES_MAX;
+        for argument in args {
+            let Some(expanded) = rswarm_control::template::expand_variables(argument, &env, remaining) else {
+                break;
+            };
+            remaining -= expanded.len();
+            *argument = expanded;
+        }
+    }
+    wrap_in_shell(probe, config)
 }
 
 /// Wraps a shell-form probe in the image's shell, which is known when the container is created.
@@ -148,7 +166,11 @@ impl HealthCheckers {
             checkers.spawn(async move { drop(found.send((id, healthy)).await) });
         }
         if let Some(readiness) = decode_label::<pb::Readiness, Readiness>(labels, READINESS_LABEL) {
-            checkers.spawn(watch().run_readiness_probes(readiness, startup));
+            checkers.spawn(watch().run_readiness_probes(
+                readiness,
+                startup,
+                startup::ready_delay(labels, running),
+            ));
         }
         if !checkers.is_empty() {
             self.by_container.insert(id, checkers);
@@ -249,7 +271,8 @@ impl HealthChecker {
         }
     }
 
-    async fn run_readiness_probes(self, readiness: Readiness, startup: startup::Gate) {
+    async fn run_readiness_probes(self, readiness: Readiness, startup: startup::Gate, delay: Duration) {
+        tokio::time::sleep(delay).await;
         startup.opened().await;
         let mut gate = ReadinessMonitor::new(readiness.clone(), self.clock.now());
         let mut last_ready = None;

@@ -1,11 +1,11 @@
 //! What precedes a container's health and readiness checks: its post-start hooks and its startup probe. Also checks
 //! the size of its scratch volumes.
 
-use super::{HEALTH_LABEL, HealthChecker, decode_label, first_line, wrap_in_shell};
+use super::{HEALTH_LABEL, HealthChecker, decode_label, first_line, resolve_probe};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use prost::Message as _;
-use rswarm_containers::executor::Stage;
+use rswarm_containers::executor::{RunningRecord, Stage};
 use rswarm_containers::image::ImageConfig;
 use rswarm_control::model::{ContainerSpec, Readiness};
 use rswarm_control::worker::Observation;
@@ -19,6 +19,8 @@ use tokio::time::{Instant, sleep};
 /// The label of a container with a startup phase. Its value is the startup probe, if there is one.
 pub(super) const STARTUP_LABEL: &str = "rswarm.startup";
 const LIVENESS_LABEL: &str = "rswarm.liveness-only";
+const READY_DELAY_LABEL: &str = "rswarm.ready-delay-ms";
+/// The label of a container whose disk usage is polled. Its value is the limit of the writable layer, if there is one.
 const SCRATCH_LIMIT_LABEL: &str = "rswarm.scratch-limit";
 const SCRATCH_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Hooks and probes also fail when their container exits. The exit cancels this delay, and is reported instead.
@@ -27,16 +29,31 @@ const EXIT_DELAY: Duration = Duration::from_millis(500);
 pub(super) fn labels(spec: &ContainerSpec, config: &ImageConfig) -> impl Iterator<Item = (String, String)> {
     let options = &spec.options;
     let probe = options.startup_probe.clone().map(|startup| {
-        let startup = Readiness { probe: wrap_in_shell(startup.probe, config), ..startup };
+        let startup = Readiness { probe: resolve_probe(startup.probe, spec, config), ..startup };
         STANDARD_NO_PAD.encode(pb::Readiness::from(&startup).encode_to_vec())
     });
     let has_limit = options.scratch.iter().any(|mount| !mount.in_memory && mount.size_bytes > 0);
     let all = [
         (STARTUP_LABEL, probe.or((!options.post_start.is_empty()).then(String::new))),
         (LIVENESS_LABEL, options.liveness_only.then(String::new)),
-        (SCRATCH_LIMIT_LABEL, has_limit.then(String::new)),
+        (
+            SCRATCH_LIMIT_LABEL,
+            options.ephemeral_bytes.map(|it| it.to_string()).or(has_limit.then(String::new)),
+        ),
+        (
+            READY_DELAY_LABEL,
+            (!options.ready_delay.is_zero()).then(|| options.ready_delay.as_millis().to_string()),
+        ),
     ];
     all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)))
+}
+
+/// The time that remains until a container's first readiness probe.
+pub(super) fn ready_delay(labels: &BTreeMap<String, String>, running: &RunningRecord) -> Duration {
+    let delay =
+        Duration::from_millis(labels.get(READY_DELAY_LABEL).and_then(|it| it.parse().ok()).unwrap_or(0));
+    let started = std::time::UNIX_EPOCH + Duration::from_nanos(running.started_unix_ns);
+    delay.saturating_sub(rswarm_containers::wall_clock::now().duration_since(started).unwrap_or_default())
 }
 
 /// Holds back the other checks until the container has started up.
@@ -59,8 +76,8 @@ pub(super) fn spawn(
     checker: impl Fn() -> HealthChecker,
     checkers: &mut JoinSet<()>,
 ) -> Gate {
-    if labels.contains_key(SCRATCH_LIMIT_LABEL) {
-        checkers.spawn(checker().enforce_scratch_limits());
+    if let Some(layer_limit) = labels.get(SCRATCH_LIMIT_LABEL) {
+        checkers.spawn(checker().enforce_disk_limits(layer_limit.parse().ok()));
     }
     let has_check = labels.contains_key(HEALTH_LABEL);
     let is_liveness = has_check && labels.contains_key(LIVENESS_LABEL);
@@ -109,12 +126,22 @@ impl HealthChecker {
         Ok(())
     }
 
-    async fn enforce_scratch_limits(self) {
+    async fn enforce_disk_limits(self, layer_limit: Option<u64>) {
         let mut pause = SCRATCH_POLL_INTERVAL;
         loop {
             sleep(pause).await;
             let began = Instant::now();
-            if let Some(message) = self.executor.scratch_overflow(&self.container).await {
+            let (executor, id) = (self.executor.clone(), self.container.clone());
+            let layer = crate::background::spawn_blocking(move || {
+                let (limit, used) = (layer_limit?, executor.writable_layer_bytes(&id)?);
+                (used > limit).then(|| {
+                    format!(
+                        "the container wrote {used} bytes, more than its ephemeral storage limit of {limit}"
+                    )
+                })
+            });
+            let layer = layer.await.ok().flatten();
+            if let Some(message) = self.executor.scratch_overflow(&self.container).await.or(layer) {
                 return self.send_observation(Observation::Unhealthy(message)).await;
             }
             // A volume with many files takes at most a twentieth of a CPU.

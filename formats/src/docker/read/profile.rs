@@ -39,6 +39,9 @@ const EXTENSION_KEYS: &[&str] = &[
     "FSGroup",
     "RunAsGroup",
     "RunAsNonRoot",
+    "ReadyDelay",
+    "EphemeralBytes",
+    "CreatedSources",
 ];
 
 /// Reads a field that has a key of its own.
@@ -108,6 +111,7 @@ types! {
         from.objects(key, |from, _| Some(parse_file_reference(from, kind)))
     };
     Userns = |from, key| parse_userns(from, key);
+    std::time::Duration = |from, key| from.duration(key).unwrap_or_default();
     Option<u32> = |from, key| from.parse_with(key, parse_number);
     Option<Readiness> = |from, key| from.object(key, parse_readiness);
     Vec<LifecycleHook> = |from, key| from.objects(key, |from, _| Some(parse_hook(from)));

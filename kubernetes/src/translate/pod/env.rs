@@ -1,0 +1,218 @@
+//! A container's variables, and the downward API.
+
+use super::contents::{FILES_MAX, keys};
+use super::{Pod, resources};
+use crate::json::Json;
+use crate::object::{Field, Object};
+use crate::quantity;
+use rswarm_control::model::{ContainerSpec, ContentFile, EnvVar, RuntimeOptions, TaskField};
+
+const VARIABLES_MAX: usize = 4096;
+const ENV_BYTES_MAX: usize = 1 << 20;
+
+/// Literal text, followed by a value that only the node knows.
+pub(super) type DownwardValue = (String, Option<TaskField>);
+
+impl Pod<'_> {
+    pub(super) fn set_env(&mut self, from: &Field<'_>, container: &mut ContainerSpec) {
+        container.options.expands_variables = true;
+        if from["env"].items().len() > VARIABLES_MAX || from["envFrom"].items().len() > FILES_MAX {
+            return self
+                .diagnostics
+                .error(from, format!("use at most {VARIABLES_MAX} `env` and {FILES_MAX} `envFrom` entries"));
+        }
+        if self.spec["enableServiceLinks"].is_true() {
+            container.env.extend(
+                self.context.of_kind("Service").into_iter().flat_map(service_links).take(VARIABLES_MAX),
+            );
+        }
+        for entry in from.at("envFrom").list() {
+            let Some((source, _)) = self.find_either(&entry, ["configMapRef", "secretRef"]) else { continue };
+            let mut all = keys(source).filter(|key| source.0["data"].get(key).is_some());
+            all.try_for_each(|key| {
+                self.add_key(&format!("{}{key}", entry["prefix"].text()), source, key, container)
+            });
+        }
+        for entry in from.at("env").list() {
+            let (name, origin) = (entry["name"].text(), entry.at("valueFrom"));
+            if origin.is_null() {
+                add_literal(name, entry["value"].text().to_owned(), container);
+            } else if let Some((source, reference)) =
+                self.find_either(&origin, ["configMapKeyRef", "secretKeyRef"])
+            {
+                if self.has_key(source, reference["key"].text(), &reference) {
+                    self.add_key(name, source, reference["key"].text(), container);
+                }
+            } else if let Some(value) = self.downward_value(&origin, from) {
+                add_downward(name, value, container);
+                if container.env.iter().map(|it| it.value.len()).sum::<usize>() > ENV_BYTES_MAX {
+                    return self.diagnostics.error(&entry, "the variables exceed 1 MiB; use a volume");
+                }
+            }
+        }
+    }
+
+    fn add_key(
+        &mut self,
+        name: &str,
+        source: &Object,
+        key: &str,
+        container: &mut ContainerSpec,
+    ) -> Option<()> {
+        remove_source(name, &mut container.options);
+        container.env.retain(|it| it.name != name);
+        let file = ContentFile {
+            target: name.into(),
+            as_env: true,
+            mode: ContentFile::DEFAULT_MODE,
+            ..ContentFile::default()
+        };
+        self.add_content(source, key, file, &mut container.options)
+    }
+
+    /// The value of the `fieldRef` or `resourceFieldRef` in `origin`.
+    pub(super) fn downward_value(
+        &mut self,
+        origin: &Field<'_>,
+        container: &Field<'_>,
+    ) -> Option<DownwardValue> {
+        if let Some(reference) = origin.at("resourceFieldRef").present() {
+            return Some((self.resource_value(&reference, container)?.to_string(), None));
+        }
+        let path = origin.at("fieldRef.fieldPath").present()?;
+        let (text, field) = (|it: &str| Some((it.to_owned(), None)), |it| Some((String::new(), Some(it))));
+        let subscript = path.text().strip_suffix("']").and_then(|it| it.split_once("['"));
+        match subscript.unwrap_or((path.text(), "")) {
+            ("metadata.name", "") | ("metadata.labels", "statefulset.kubernetes.io/pod-name") => {
+                Some(self.pod_name())
+            }
+            ("metadata.labels", "apps.kubernetes.io/pod-index") => field(TaskField::Slot),
+            ("metadata.namespace", "") => text(self.context.namespace),
+            ("metadata.uid", "") => field(TaskField::Id),
+            ("spec.nodeName", "") => field(TaskField::NodeName),
+            ("spec.serviceAccountName", "") => text(self.service_account()),
+            ("status.podIP" | "status.podIPs", "") => field(TaskField::Ip),
+            ("status.hostIP" | "status.hostIPs", "") => field(TaskField::NodeIp),
+            (map @ ("metadata.labels" | "metadata.annotations"), "") => {
+                // The last applied configuration contains variables, which viewers may not read.
+                let all = self
+                    .template
+                    .at(map)
+                    .value
+                    .entries()
+                    .filter(|(key, _)| !key.ends_with("/last-applied-configuration"));
+                text(&all.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join("\n"))
+            }
+            (map @ ("metadata.labels" | "metadata.annotations"), key) => {
+                text(self.template.at(map)[key].text())
+            }
+            _ => {
+                self.diagnostics
+                    .error(&path, "not a field of the downward API, such as metadata.name or status.podIP");
+                None
+            }
+        }
+    }
+
+    fn resource_value(&mut self, reference: &Field<'_>, own: &Field<'_>) -> Option<u64> {
+        let mut all = ["containers", "initContainers"].into_iter().flat_map(|it| self.spec.value[it].items());
+        let container = match reference["containerName"].text() {
+            "" => Some(own.value),
+            name => all.find(|it| it["name"] == name),
+        };
+        let (Some(container), Some((side @ ("limits" | "requests"), name))) =
+            (container, reference["resource"].text().split_once('.'))
+        else {
+            self.diagnostics
+                .error(reference, "name a container of the pod, and a resource such as limits.memory");
+            return None;
+        };
+        let (parse, unit): (fn(&_) -> _, u64) =
+            if name == "cpu" { (quantity::nanos, 1_000_000_000) } else { (quantity::units, 1) };
+        let amount = parse(resources::amount(container, side, name));
+        if amount.is_none() && side == "limits" {
+            self.diagnostics
+                .warn(reference, "the container has no such limit, so the value is omitted; set the limit");
+            return None;
+        }
+        Some(amount.unwrap_or(0).div_ceil(parse(&reference["divisor"]).filter(|it| *it > 0).unwrap_or(unit)))
+    }
+}
+
+impl<'a> Pod<'a> {
+    /// The ConfigMap or the Secret that one of these fields names, with that field.
+    pub(super) fn find_either<'f>(
+        &mut self,
+        parent: &Field<'f>,
+        fields: [&str; 2],
+    ) -> Option<(&'a Object, Field<'f>)> {
+        let mut both = ["ConfigMap", "Secret"].into_iter().zip(fields);
+        let (kind, reference) = both.find_map(|(kind, name)| Some((kind, parent.at(name).present()?)))?;
+        Some((self.find_source(kind, &reference)?, reference))
+    }
+}
+
+fn remove_source(name: &str, options: &mut RuntimeOptions) {
+    options.field_env.remove(name);
+    options.secrets.retain(|it| it.target != name);
+    options.configs.retain(|it| it.target != name);
+}
+
+fn add_literal(name: &str, mut value: String, container: &mut ContainerSpec) {
+    // A variable has one source, so one that is extended, as in `OPTS=$(OPTS) -v`, gets another name.
+    let (reference, options) = (format!("$({name})"), &mut container.options);
+    if value.contains(&reference) {
+        let alias = format!("RSWARM_ORIGINAL_{name}");
+        let field =
+            options.field_env.remove(name).map(|field| options.field_env.insert(alias.clone(), field));
+        let file = options.content_files_mut().find(|(_, it)| it.target == name);
+        if file.map(|(_, it)| it.target.clone_from(&alias)).is_some() || field.is_some() {
+            value = value.replace(&reference, &format!("$({alias})"));
+        }
+    }
+    remove_source(name, options);
+    container.env.push(EnvVar { name: name.into(), value });
+}
+
+fn add_downward(name: &str, (text, field): DownwardValue, container: &mut ContainerSpec) {
+    remove_source(name, &mut container.options);
+    container.env.retain(|it| it.name != name);
+    let mut value = text.replace('$', "$$");
+    if let Some(field) = field {
+        if text.is_empty() {
+            container.options.field_env.insert(name.into(), field);
+            return;
+        }
+        // Pod names end with one of these, which every container has anyway.
+        let suffix = if field == TaskField::Slot { "RSWARM_SLOT" } else { "RSWARM_TASK" };
+        container.options.field_env.insert(suffix.into(), field);
+        value.extend(["$(", suffix, ")"]);
+    }
+    container.env.push(EnvVar { name: name.into(), value });
+}
+
+/// Docker link variables for a Service. They contain its name, since its address is allocated later.
+fn service_links(service: &Object) -> Vec<EnvVar> {
+    let upper = |name: &str| name.to_ascii_uppercase().replace('-', "_");
+    let (host, spec, mut all) = (service.name(), &service.0["spec"], Vec::new());
+    let mut add = |suffix: &str, value: &str| {
+        all.push(EnvVar { name: upper(&format!("{host}_{suffix}")), value: value.into() })
+    };
+    let has_address = spec["clusterIP"] != "None" && spec["type"] != "ExternalName";
+    for (index, port) in spec["ports"].items().iter().enumerate().filter(|_| has_address) {
+        let (number, protocol) = (port["port"].to_string(), port["protocol"].text().to_ascii_lowercase());
+        let url = format!("{protocol}://{host}:{number}");
+        if index == 0 {
+            add("SERVICE_HOST", host);
+            add("SERVICE_PORT", &number);
+            add("PORT", &url);
+        }
+        if let Some(name) = port["name"].as_str() {
+            add(&format!("SERVICE_PORT_{name}"), &number);
+        }
+        for (suffix, value) in [("", &*url), ("_PROTO", &*protocol), ("_PORT", &*number), ("_ADDR", host)] {
+            add(&format!("PORT_{number}_{protocol}{suffix}"), value);
+        }
+    }
+    all
+}

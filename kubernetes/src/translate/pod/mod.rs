@@ -1,0 +1,109 @@
+//! Translates a pod template into a task, and ConfigMaps and Secrets into the contents that tasks use.
+
+mod claims;
+mod contents;
+mod env;
+mod fields;
+mod identity;
+mod probes;
+mod resources;
+mod security;
+#[cfg(test)]
+mod tests;
+mod volumes;
+
+pub use contents::{content_name, contents};
+pub(crate) use fields::FIELDS;
+
+use super::context::{Context, Workload};
+use crate::diagnostic::Diagnostics;
+use crate::json::Json;
+use crate::object::Field;
+use rswarm_control::model::{CONTAINERS_MAX, ContainerResources, ContainerRole, ContainerSpec, TaskSpec};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Fills in the workload's containers, resources and host ports.
+pub fn translate(context: &Context<'_>, workload: &mut Workload<'_>, diagnostics: &mut Diagnostics) {
+    let (template, service) = (workload.template.clone(), &mut workload.service.spec);
+    let spec = template.at("spec");
+    let (main, init) = (spec.at("containers").list(), spec.at("initContainers").list());
+    if main.is_empty() || main.len() + init.len() > CONTAINERS_MAX.into() {
+        let message = format!("a pod needs 1 to {CONTAINERS_MAX} containers, including init containers");
+        return diagnostics.error(&spec.at("containers"), message);
+    }
+    let task = Arc::make_mut(&mut service.task);
+    task.containers.clear();
+    let mut pod = Pod { context, template, spec, service_name: &service.name, task, diagnostics };
+    for (index, from) in main.iter().chain(&init).enumerate() {
+        let role = match (index < main.len(), from["restartPolicy"].text()) {
+            (true, "") => ContainerRole::Main,
+            (false, "") => ContainerRole::Init,
+            (false, "Always") => ContainerRole::Sidecar,
+            _ => {
+                let message =
+                    "only an init container can have its own policy, `Always`; set the pod's instead";
+                pod.diagnostics.error(&from.at("restartPolicy"), message);
+                ContainerRole::Main
+            }
+        };
+        pod.add_container(from, role);
+        if role != ContainerRole::Init {
+            pod.add_host_ports(from, &mut service.endpoint.ports);
+        }
+    }
+    pod.check_service_account();
+}
+
+/// A pod template that is being translated.
+struct Pod<'a> {
+    context: &'a Context<'a>,
+    template: Field<'a>,
+    spec: Field<'a>,
+    service_name: &'a str,
+    task: &'a mut TaskSpec,
+    diagnostics: &'a mut Diagnostics,
+}
+
+impl Pod<'_> {
+    fn add_container(&mut self, from: &Field<'_>, role: ContainerRole) {
+        let grace = self.spec["terminationGracePeriodSeconds"].as_u64().unwrap_or(30);
+        let mut container = ContainerSpec {
+            name: from["name"].text().into(),
+            role,
+            command: from["command"].strings(),
+            args: from["args"].strings(),
+            workdir: Some(from["workingDir"].text()).filter(|it| !it.is_empty()).map(absolute_path),
+            tty: from["tty"].is_true(),
+            stop_grace: Duration::from_secs(grace),
+            stop_signal: from["lifecycle"]["stopSignal"].as_str().map(str::to_owned),
+            ..ContainerSpec::new(from["image"].text().trim())
+        };
+        container.options.stdin = from["stdin"].is_true();
+        if from["imagePullPolicy"] == "Never" {
+            self.diagnostics.warn(&from.at("imagePullPolicy"), "the image is pulled if no node has it");
+        }
+        if !matches!(from["terminationMessagePath"].text(), "" | "/dev/termination-log") {
+            self.diagnostics
+                .warn(&from.at("terminationMessagePath"), "the file is not read; write to the log instead");
+        }
+        self.set_security(from, &mut container);
+        self.set_env(from, &mut container);
+        self.set_probes(from, &mut container);
+        self.set_mounts(from, &mut container);
+        self.set_resources(from, &mut container);
+        if self.task.containers.is_empty() {
+            self.set_hostname(&mut container);
+            self.set_dns(&mut container.options);
+            let ContainerResources { limits, reservations, .. } = std::mem::take(&mut container.resources);
+            (self.task.resources.limits, self.task.resources.reservations) = (limits, reservations);
+        }
+        self.task.containers.push(container);
+    }
+}
+
+/// The path without empty components. Container runtimes take a relative one to start at the root.
+fn absolute_path(path: &str) -> String {
+    let names: Vec<_> = path.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+    format!("/{}", names.join("/"))
+}
