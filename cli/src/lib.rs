@@ -38,6 +38,7 @@ mod local_tasks;
 mod login;
 mod logout;
 mod logs;
+mod manifests;
 mod namespace;
 mod network;
 mod node;
@@ -104,6 +105,7 @@ pub enum Command {
     Leave(leave::Leave),
     Rejoin(rejoin::Rejoin),
     JoinToken(join_token::JoinToken),
+    Kubeconfig(access::kubeconfig::Kubeconfig),
     Ca(ca::Ca),
     Backup(backup::Backup),
     Restore(restore::Restore),
@@ -125,6 +127,9 @@ pub enum Command {
     Cron(cron::CronCommand),
     #[command(subcommand)]
     Stack(stack::StackCommand),
+    Apply(manifests::apply::Apply),
+    Delete(manifests::delete::Delete),
+    Convert(manifests::convert::Convert),
     Up(up::Up),
     Down(down::Down),
     Restart(restart::Restart),
@@ -242,6 +247,9 @@ impl Command {
             Self::Sync(command) => Box::pin(command.run(cx)),
             Self::Cron(command) => Box::pin(command.run(cx)),
             Self::Stack(command) => Box::pin(command.run(cx)),
+            Self::Apply(command) => Box::pin(command.run(cx)),
+            Self::Delete(command) => Box::pin(command.run(cx)),
+            Self::Convert(command) => Box::pin(command.run(cx)),
             Self::Up(command) => Box::pin(command.run(cx)),
             Self::Down(command) => Box::pin(command.run(cx)),
             Self::Restart(command) => Box::pin(command.run(cx)),
@@ -271,6 +279,7 @@ impl Command {
             Self::Auth(command) => Box::pin(command.run(cx)),
             Self::User(command) => Box::pin(command.run(cx)),
             Self::Role(command) => Box::pin(command.run(cx)),
+            Self::Kubeconfig(command) => Box::pin(command.run(cx)),
             Self::Token(command) => Box::pin(command.run(cx)),
             Self::Namespace(command) => Box::pin(command.run(cx)),
             Self::Unlock(command) => Box::pin(command.run(cx)),

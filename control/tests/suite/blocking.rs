@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-const SOURCES: [&str; 7] = [
+const SOURCES: [&str; 8] = [
     "containers/src",
     "docker-api/src",
     "gateway/src",
+    "kube-api/src",
     "metrics/src",
     "system/src",
     "daemon/src",

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-const CRATES: [&str; 17] = [
+const CRATES: [&str; 19] = [
     "backup",
     "control",
     "raft",
@@ -13,6 +13,8 @@ const CRATES: [&str; 17] = [
     "client",
     "formats",
     "git",
+    "kube-api",
+    "kubernetes",
     "cli",
     "ui",
     "metrics",

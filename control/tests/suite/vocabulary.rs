@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 const FOLDERS: &str = "backup bench builder chaos-tests cli client containers control daemon docker-api formats fuzz gateway git \
-    metrics netoverlay node packages proto raft routes system testing ui";
+    kube-api kubernetes metrics netoverlay node packages proto raft routes system testing ui";
 
 /// Private terms that have no ordinary meaning here, each with its replacement.
 const TERMS: &[(&str, &str)] = &[

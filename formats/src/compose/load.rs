@@ -57,6 +57,17 @@ pub fn parse_yaml(bytes: &[u8]) -> Result<Vec<Node>, SyntaxError> {
     )
 }
 
+/// Like [`parse_yaml`], but mappings keep their repeated keys, which are also returned separately.
+///
+/// # Errors
+/// If the bytes are not valid YAML, or exceed a limit.
+pub fn parse_yaml_with_duplicates(bytes: &[u8]) -> Result<(Vec<Node>, Vec<SyntaxError>), SyntaxError> {
+    let (text, mut duplicates) = (text::decode_text(bytes)?, Vec::new());
+    let (mut budget, mut marks) = Default::default();
+    let documents = yaml::parse_documents(&Arc::default(), &text, &mut budget, &mut marks, &mut duplicates)?;
+    Ok((documents, duplicates))
+}
+
 /// The state of a load in progress.
 struct Loader<'a> {
     files: &'a Files,
@@ -192,8 +203,7 @@ impl<'a> Loader<'a> {
         // Checked before interpolation, which would report errors in a manifest's shell scripts.
         let manifest = |tree: &Node| tree.get("apiVersion").and(tree.get("kind")).cloned();
         if let Some(kind) = documents.iter().find_map(manifest) {
-            let text = "this is a Kubernetes manifest, not a Compose file; see docs/from-kubernetes.md in the rswarm \
-                        manual for how to translate it";
+            let text = "this is a Kubernetes manifest, not a Compose file; deploy it with `rswarm apply -f`";
             self.reject(&kind.location, &["kind"], text.to_owned());
             return None;
         }

@@ -38,6 +38,10 @@ pub fn replace(mut error: Error, root: &Command, args: &[OsString]) -> Error {
     let (path, command) = command_before(unknown, root, args);
     let tip = match error.kind() {
         ErrorKind::InvalidSubcommand => tip_for_command(root, &path, command, unknown, args),
+        // Unlike kubectl's, our `delete` takes only files.
+        ErrorKind::UnknownArgument if path == "delete" && !unknown.starts_with('-') => {
+            tip_for_command(root, "", root, "delete", args)
+        }
         ErrorKind::UnknownArgument => tip_for_option(&path, unknown, command),
         _ => find_tip(CONFLICT_TIPS, &path, unknown).or_else(|| find_tip(CONFLICT_TIPS, "", unknown)),
     };
@@ -253,7 +257,7 @@ mod tests {
             ("rswarm describe node n1", "did you mean `node inspect`"),
             ("rswarm tasks", "did you mean `ps`"),
             ("rswarm rebalance web", "did you mean `service rebalance`"),
-            ("rswarm rollback web", "did you mean `service rollback` or `stack rollback`"),
+            ("rswarm rollback web", "did you mean `service rollback`, `sync rollback` or `stack rollback`"),
             ("rswarm service top web", "use `rswarm top`, without `service`"),
             ("rswarm node add n2", "`rswarm join-token worker` prints"),
             ("rswarm stack show shop", "`rswarm stack services STACK`"),

@@ -47,7 +47,7 @@ fn serve_sync_job(discover: Discover, prepare: Prepare) -> Result<()> {
 
 fn perform_sync_job(message: Vec<u8>, discover: Discover, prepare: Prepare) -> Result<(Value, Bytes)> {
     let (job, files) = split_message(message)?;
-    let check_out = |layout: &Layout| confine_to_checkout(&files, &layout.repository_name);
+    let check_out = |layout: &Layout| confine_to_checkout(files, &layout.repository_name);
     Ok(match job {
         Job::Poll(remote, revision) => {
             let (mut client, runtime) = confined_client(remote)?;

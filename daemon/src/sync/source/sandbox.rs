@@ -4,6 +4,7 @@
 use crate::backups::confinement::{RESOLVER_FILES, STREAM_PAIR, isolate_process, network_rules};
 use crate::gateway::sandbox::{allow, apply_seccomp_with, argument_equals};
 use anyhow::{Context as _, Result};
+use bytes::Bytes;
 use rswarm_shim::cgroup::{Cgroup, CgroupLayout, Limits};
 use rustix::event::{PollFd, PollFlags};
 use serde_json::{Value, json};
@@ -42,11 +43,11 @@ pub(super) fn confine_to_network() -> Result<()> {
 }
 
 /// Returns the checkout's directory. It is named after the repository, as a stack in it is.
-pub(super) fn confine_to_checkout(files: &[u8], repository_name: &str) -> Result<PathBuf> {
+pub(super) fn confine_to_checkout(files: Bytes, repository_name: &str) -> Result<PathBuf> {
     let root = Path::new("/").join(Path::new(repository_name).file_name().unwrap_or("repository".as_ref()));
     let populate = || {
         std::fs::create_dir_all(&root)?;
-        rswarm_git::check_out(files, &root)
+        rswarm_git::check_out(&files, &root)
     };
     isolate_process(SYNC_UID, &[], populate).context("cannot check out the commit")?;
     let socket_pairs = allow("socketpair", argument_equals(1, STREAM_PAIR));

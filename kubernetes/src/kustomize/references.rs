@@ -1,0 +1,107 @@
+//! Updates the references to objects that a build has renamed.
+
+use super::item::{Item, is_namespaced, or_default, visit};
+use crate::json::Json as _;
+use crate::object::{ObjectKey, join_path};
+use serde_json::Value;
+
+/// Stands for the spec of any workload's pods.
+const POD: &str = "PodSpec";
+/// The referring kind, the path of a mapping, its key with the name, and the kind that it names. Without the last, the
+/// mapping has its own `kind`.
+const REFERENCES: &[(&str, &str, &str, &str)] = &[
+    (POD, "containers.env.valueFrom.configMapKeyRef", "name", "ConfigMap"),
+    (POD, "containers.env.valueFrom.secretKeyRef", "name", "Secret"),
+    (POD, "containers.envFrom.configMapRef", "name", "ConfigMap"),
+    (POD, "containers.envFrom.secretRef", "name", "Secret"),
+    (POD, "initContainers.env.valueFrom.configMapKeyRef", "name", "ConfigMap"),
+    (POD, "initContainers.env.valueFrom.secretKeyRef", "name", "Secret"),
+    (POD, "initContainers.envFrom.configMapRef", "name", "ConfigMap"),
+    (POD, "initContainers.envFrom.secretRef", "name", "Secret"),
+    (POD, "volumes.configMap", "name", "ConfigMap"),
+    (POD, "volumes.secret", "secretName", "Secret"),
+    (POD, "volumes.projected.sources.configMap", "name", "ConfigMap"),
+    (POD, "volumes.projected.sources.secret", "name", "Secret"),
+    (POD, "volumes.persistentVolumeClaim", "claimName", "PersistentVolumeClaim"),
+    (POD, "imagePullSecrets", "name", "Secret"),
+    (POD, "", "serviceAccountName", "ServiceAccount"),
+    (POD, "", "priorityClassName", "PriorityClass"),
+    ("StatefulSet", "spec", "serviceName", "Service"),
+    ("StatefulSet", "spec.volumeClaimTemplates.spec", "storageClassName", "StorageClass"),
+    ("PersistentVolume", "spec", "storageClassName", "StorageClass"),
+    ("PersistentVolumeClaim", "spec", "storageClassName", "StorageClass"),
+    ("PersistentVolumeClaim", "spec", "volumeName", "PersistentVolume"),
+    ("ServiceAccount", "imagePullSecrets", "name", "Secret"),
+    ("Ingress", "spec.rules.http.paths.backend.service", "name", "Service"),
+    ("Ingress", "spec.rules.http.paths.backend", "serviceName", "Service"),
+    ("Ingress", "spec.defaultBackend.service", "name", "Service"),
+    ("Ingress", "spec.backend", "serviceName", "Service"),
+    ("Ingress", "spec.tls", "secretName", "Secret"),
+    ("Ingress", "metadata.annotations", "ingress.kubernetes.io/auth-secret", "Secret"),
+    ("Ingress", "metadata.annotations", "nginx.ingress.kubernetes.io/auth-secret", "Secret"),
+    ("HorizontalPodAutoscaler", "spec.scaleTargetRef", "name", ""),
+    ("RoleBinding", "roleRef", "name", ""),
+    ("RoleBinding", "subjects", "name", ""),
+    ("ClusterRoleBinding", "roleRef", "name", ""),
+    ("ClusterRoleBinding", "subjects", "name", ""),
+];
+
+pub(super) fn follow_renames(items: &mut [Item]) -> Result<(), String> {
+    let mut updated = Vec::new();
+    for item in items.iter() {
+        let (mut value, mut outcome) = (item.object.0.clone(), Ok(()));
+        for &(referrer, path, key, kind) in REFERENCES {
+            let path = match item.object.pod_template() {
+                Some(template) if referrer == POD => join_path(&template.at("spec").path, path),
+                _ if referrer == item.object.kind() => path.to_owned(),
+                _ => continue,
+            };
+            visit(&mut value, &path, &mut |reference| match find_target(items, item, reference, key, kind) {
+                Ok(Some(target)) => {
+                    reference[key] = target.name.into();
+                    if path == "subjects" && !target.namespace.is_empty() {
+                        reference["namespace"] = target.namespace.into();
+                    }
+                }
+                Ok(None) => {}
+                Err(why) => outcome = Err(why),
+            });
+        }
+        outcome.map_err(|why| format!("{}: {}: {why}", item.source.locate(""), item.object.key()))?;
+        updated.push(value);
+    }
+    items.iter_mut().zip(updated).for_each(|(item, value)| item.object.0 = value);
+    Ok(())
+}
+
+fn find_target(
+    items: &[Item],
+    referrer: &Item,
+    reference: &Value,
+    key: &str,
+    kind: &str,
+) -> Result<Option<ObjectKey>, String> {
+    let Some(name) = reference[key].as_str() else { return Ok(None) };
+    let kind = if kind.is_empty() { reference["kind"].text() } else { kind };
+    let namespace = reference["namespace"].as_str();
+    let is_visible = |item: &&Item| {
+        let own = or_default(item.object.namespace());
+        let is_near = own == or_default(referrer.object.namespace()) || Some(own) == namespace;
+        (is_near || !is_namespaced(kind) || !is_namespaced(referrer.object.kind()))
+            && namespace.is_none_or(|wanted| item.keys().any(|key| or_default(&key.namespace) == wanted))
+    };
+    let had_name = |item: &&Item| item.former_keys.iter().any(|key| key.name == name && key.kind == kind);
+    let mut found = Vec::from_iter(items.iter().filter(had_name).filter(is_visible));
+    // A base that is included several times refers to its own copy.
+    let own = &referrer.affixes;
+    if found.len() > 1 {
+        found.retain(|item| item.affixes.ends_with(own) || own.ends_with(&item.affixes));
+    }
+    if found.len() > 1 {
+        found.retain(|item| item.affixes.is_empty() == own.is_empty());
+    }
+    match found.iter().all(|item| item.object.name() == found[0].object.name()) {
+        true => Ok(found.first().map(|item| item.object.key())),
+        false => Err(format!("several objects were once named {kind}/{name}")),
+    }
+}
