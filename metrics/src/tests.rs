@@ -105,6 +105,7 @@ fn containers() -> Containers {
         owner: "shop".into(),
         assigned: Some((&assigned).into()),
         usage: Some(usage),
+        status: Some((&rswarm_control::model::ContainerStatus::default()).into()),
         ..Default::default()
     };
     let ended = pb::Container {
@@ -154,8 +155,22 @@ fn cluster() -> Cluster {
         ..status()
     };
     let spec = pb::ServiceSpec { name: "web".into(), ..Default::default() };
+    let config = Some(pb::CanaryConfig { weight: 10, ..Default::default() });
+    let canary = Some(pb::Canary { config, phase: pb::CanaryPhase::Analyzing.into(), ..Default::default() });
+    let update_status =
+        Some(pb::UpdateStatus { state: pb::UpdateState::Updating.into(), canary, ..Default::default() });
     let services = pb::ListServicesResponse {
-        services: vec![pb::Service { id: "s1".into(), spec: Some(spec), ..Default::default() }],
+        services: vec![pb::Service {
+            id: "s1".into(),
+            spec: Some(spec),
+            update_status,
+            autoscale: Some(pb::Autoscale {
+                policy: Some(Default::default()),
+                decisions: vec![Default::default()],
+                ..Default::default()
+            }),
+            ..Default::default()
+        }],
         statuses: vec![pb::ServiceStatus { running: 1, desired: 3, ..Default::default() }],
     };
     let tasks = vec![

@@ -113,6 +113,7 @@ const FIELDS: [(&str, &str); 3] = [
         SyncPoll name
         SyncRequest name
         Task service_name
+        EvictTaskRequest task
         TaskActionRequest task
         TaskActionResponse task_name
         TaskProgress name

@@ -30,8 +30,12 @@ pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
             "port-forward",
         ],
     ),
+    ("Kubernetes", &["apply", "delete", "convert"]),
     ("Images", &["build", "builder", "commit", "image", "login", "logout"]),
-    ("Access", &["auth", "user", "role", "token", "namespace", "audit", "unlock", "unlock-key"]),
+    (
+        "Access",
+        &["auth", "user", "role", "token", "kubeconfig", "namespace", "audit", "unlock", "unlock-key"],
+    ),
     ("Testing", &["lab", "drill", "sim", "bench"]),
     ("Machine", &["context", "daemon", "prepare-shutdown", "completion"]),
 ];
@@ -39,6 +43,7 @@ pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
 /// Commands and usage examples. The empty command is `rswarm` itself.
 pub const EXAMPLES: &[(&str, &[&str])] = &[
     ("", &["rswarm init", "rswarm service create --name web --replicas 3 -p 8080:80 nginx"]),
+    ("apply", &["rswarm apply -f manifests/", "rswarm apply -k overlays/prod --stack shop"]),
     ("attach", &["rswarm attach web.1"]),
     ("auth login", &["rswarm auth login n1", "rswarm auth login n1 --oidc --ca-hash HASH"]),
     (
@@ -94,6 +99,7 @@ pub const EXAMPLES: &[(&str, &[&str])] = &[
     ("init", &["rswarm init", "rswarm init --advertise-addr eth1"]),
     ("inspect", &["rswarm inspect web.1", "rswarm inspect --format '{{.Spec.Role}}' n2"]),
     ("join", &["rswarm join --token TOKEN 10.0.0.1:2377"]),
+    ("kubeconfig", &["rswarm kubeconfig", "rswarm kubeconfig --role viewer --expires 12h"]),
     ("join-token", &["rswarm join-token worker", "rswarm join-token --rotate manager"]),
     ("kill", &["rswarm kill web.1", "rswarm kill -s HUP web.1"]),
     ("login", &["rswarm login -u ann registry.example.com"]),

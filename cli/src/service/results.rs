@@ -18,7 +18,6 @@ pub async fn finish(
     options: &wait::WaitOptions,
 ) -> Result<()> {
     let pb::ApplySetResponse { objects, warnings, mut images, owner, release, .. } = response;
-    let started = Instant::now();
     // Many services may have the same image.
     images.sort();
     images.dedup();
@@ -30,9 +29,21 @@ pub async fn finish(
         writeln!(cx.out, "{}", line(object))?;
     }
     cx.out.flush()?;
+    wait_for_set(cx, client, &objects, (&owner, release), options).await
+}
+
+/// Waits for the services among `objects`, and for the stack's release with this number.
+pub async fn wait_for_set(
+    cx: &mut Context,
+    client: &mut Client,
+    objects: &[Object],
+    release: (&str, u64),
+    options: &wait::WaitOptions,
+) -> Result<()> {
+    let started = Instant::now();
     let services = objects.iter().filter(|object| object.kind == "service").map(wait_target).collect();
     let canaries = wait::wait_for_services(cx, client, services, options).await?;
-    Ok(wait::release(client, (&owner, release), started, canaries, options).await?)
+    Ok(wait::release(client, release, started, canaries, options).await?)
 }
 
 /// Prints the services that are updated because a secret or config changed, and waits for them.

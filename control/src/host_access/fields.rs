@@ -22,9 +22,9 @@ classify! {
     RuntimeOptions {
         checked: dns cap_add ulimits devices oom_score_adj seccomp new_privileges apparmor privileged host_pid host_ipc
             secrets configs log host_network api replaces_any_socket api_namespaces restricts_volumes
-            scratch subpaths content_directories field_files post_start pre_stop startup_probe;
+            created_sources scratch subpaths content_directories field_files post_start pre_stop startup_probe;
         harmless: groups stdin hosts sysctls cap_drop shm_bytes userns domainname standalone awaits_listener
-            field_env expands_variables liveness_only fs_group run_as_group run_as_non_root;
+            field_env expands_variables liveness_only fs_group run_as_group run_as_non_root ready_delay ephemeral_bytes;
     }
     DnsConfig { checked: servers; harmless: search options; }
     Ulimit { checked: hard; harmless: soft; }

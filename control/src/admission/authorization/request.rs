@@ -30,6 +30,7 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
         Request::ScaleService { service, .. } => on_service(Action::ScaleService, service),
         Request::RollbackService { service, .. } => on_service(Action::RollBack, service),
         Request::PromoteCanary { service } => on_service(Action::PauseUpdate, service),
+        Request::EvictTask { service, .. } => on_service(Action::SignalTask, service),
         Request::PauseUpdate { service, .. } => on_service(Action::PauseUpdate, service),
         Request::RemoveService { service } | Request::RemoveServiceWithin { service, .. } => {
             on_service(Action::WriteService, service)
@@ -61,6 +62,14 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
             }
         },
         Request::ChangeSync { name, action } => action.authorize(state, caller, name).map(Some),
+        // Each step is authorized when it is admitted.
+        Request::Batch(_) => Ok(None),
+        Request::WriteManifests { namespace, .. } if namespace.is_empty() => {
+            cluster(Action::ManageNamespaces)
+        }
+        Request::WriteManifests { namespace, .. } => {
+            caller.require(Action::WriteStack, namespace).map(|()| Some(Action::WriteStack))
+        }
         Request::ApplySet(set) => named(Action::WriteStack, &set.owner),
         Request::RollbackSet { owner, .. } | Request::RemoveSet { owner } => named(Action::WriteStack, owner),
         Request::CreateNetwork(spec) => named(Action::WriteNetwork, &spec.name),

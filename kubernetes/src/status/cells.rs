@@ -1,0 +1,143 @@
+//! The table cells that are computed from several fields, in kubectl's formats.
+
+use crate::json::Json;
+use rswarm_control::Timestamp;
+use serde_json::Value;
+use std::time::Duration;
+
+/// The values at dotted paths, which are separated by spaces. A path continues in each item of a list.
+pub(super) fn values<'a>(object: &'a Value, paths: &str) -> Vec<&'a Value> {
+    let step = |parents: Vec<&'a Value>, key: &str| {
+        let children = parents.into_iter().filter_map(|parent| parent.get(key));
+        children.flat_map(|it| if it.is_array() { it.items() } else { std::slice::from_ref(it) }).collect()
+    };
+    paths.split(' ').flat_map(|path| path.split('.').fold(vec![object], step)).collect()
+}
+
+pub(super) fn joined(object: &Value, paths: &str) -> String {
+    join(
+        values(object, paths).into_iter().map(|it| it.as_str().map_or_else(|| it.to_string(), str::to_owned)),
+    )
+}
+
+pub(super) fn join(items: impl Iterator<Item = String>) -> String {
+    Vec::from_iter(items).join(",")
+}
+
+/// A cell's text, without control characters.
+pub(super) fn or_none(text: String) -> String {
+    if text.is_empty() { "<none>".into() } else { text.replace(char::is_control, " ") }
+}
+
+pub(super) fn parse_time(value: &Value) -> Option<Timestamp> {
+    Some(Timestamp(value.text().parse::<jiff::Timestamp>().ok()?.as_millisecond().try_into().ok()?))
+}
+
+/// A duration with two or three significant digits: `90s`, `5m30s`, `26h`.
+pub(super) fn format_age(age: Duration) -> String {
+    let (seconds, minutes, hours) = (age.as_secs(), age.as_secs() / 60, age.as_secs() / 3600);
+    match (minutes, hours) {
+        (..2, _) => format!("{seconds}s"),
+        (2..10, _) if seconds % 60 > 0 => format!("{minutes}m{}s", seconds % 60),
+        (_, ..3) => format!("{minutes}m"),
+        (_, 3..8) if minutes % 60 > 0 => format!("{hours}h{}m", minutes % 60),
+        (_, 3..48) => format!("{hours}h"),
+        (_, 48..192) if hours % 24 > 0 => format!("{}d{}h", hours / 24, hours % 24),
+        _ => format!("{}d", hours / 24),
+    }
+}
+
+pub(super) fn reference(to: &Value) -> String {
+    format!("{}/{}", to["kind"].text(), to["name"].text())
+}
+
+const CONTAINER_STATUSES: &str = "status.initContainerStatuses status.containerStatuses";
+
+pub(super) fn pod_readiness(pod: &Value, _: Timestamp) -> String {
+    let ready = values(pod, CONTAINER_STATUSES)
+        .into_iter()
+        .filter(|it| it["ready"].is_true() && it["started"].is_true());
+    format!("{}/{}", ready.count(), values(pod, "spec.containers spec.initContainers.restartPolicy").len())
+}
+
+pub(super) fn restarts(pod: &Value, _: Timestamp) -> String {
+    values(pod, CONTAINER_STATUSES)
+        .iter()
+        .filter_map(|it| it["restartCount"].as_u64())
+        .sum::<u64>()
+        .to_string()
+}
+
+pub(super) fn pod_status(pod: &Value, _: Timestamp) -> String {
+    let reason = |container: &Value| joined(container, "state.waiting.reason state.terminated.reason");
+    let (phase, init) = (pod["status"]["phase"].text(), pod["status"]["initContainerStatuses"].items());
+    let main = pod["status"]["containerStatuses"].items().iter().map(reason).find(|it| !it.is_empty());
+    let unfinished = init.iter().position(|it| !it["ready"].is_true());
+    match unfinished.filter(|_| main.as_deref() == Some("PodInitializing")) {
+        _ if pod["metadata"]["deletionTimestamp"].is_string() => "Terminating".into(),
+        Some(index) => match reason(&init[index]).as_str() {
+            "" | "PodInitializing" => format!("Init:{index}/{}", init.len()),
+            reason => format!("Init:{reason}"),
+        },
+        None => main.unwrap_or_else(|| phase.into()),
+    }
+}
+
+pub(super) fn job_status(job: &Value, _: Timestamp) -> String {
+    job["status"]["conditions"][0]["type"].as_str().unwrap_or("Running").into()
+}
+
+pub(super) fn job_duration(job: &Value, now: Timestamp) -> String {
+    let end = parse_time(&job["status"]["conditions"][0]["lastTransitionTime"]).unwrap_or(now);
+    parse_time(&job["status"]["startTime"]).map(|start| format_age(end.since(start))).unwrap_or_default()
+}
+
+pub(super) fn service_ports(service: &Value, _: Timestamp) -> String {
+    let describe = |port: &Value| {
+        format!("{}/{}", joined(port, "port nodePort").replace(',', ":"), port["protocol"].text())
+    };
+    join(service["spec"]["ports"].items().iter().map(describe))
+}
+
+pub(super) fn endpoints(object: &Value, _: Timestamp) -> String {
+    const SHOWN_MAX: usize = 3;
+    let mut all = Vec::new();
+    for subset in object["subsets"].items() {
+        for port in values(subset, "ports.port") {
+            all.extend(values(subset, "addresses.ip").iter().map(|ip| format!("{}:{port}", ip.text())));
+        }
+    }
+    match all.len() {
+        ..=SHOWN_MAX => all.join(","),
+        count => format!("{} + {} more...", all[..SHOWN_MAX].join(","), count - SHOWN_MAX),
+    }
+}
+
+pub(super) fn access_modes(object: &Value, _: Timestamp) -> String {
+    joined(object, "spec.accessModes").replace("Many", "X").replace(char::is_lowercase, "")
+}
+
+pub(super) fn node_status(node: &Value, _: Timestamp) -> String {
+    let is_ready =
+        node["status"]["conditions"].items().iter().any(|it| it["type"] == "Ready" && it["status"] == "True");
+    let cordoned = if node["spec"]["unschedulable"].is_true() { ",SchedulingDisabled" } else { "" };
+    format!("{}{cordoned}", if is_ready { "Ready" } else { "NotReady" })
+}
+
+pub(super) fn node_roles(node: &Value, _: Timestamp) -> String {
+    join(
+        node["metadata"]["labels"]
+            .entries()
+            .filter_map(|(key, _)| Some(key.strip_prefix("node-role.kubernetes.io/")?.into())),
+    )
+}
+
+/// An autoscaler's targets. The current usage is not part of the state.
+pub(super) fn targets(autoscaler: &Value, _: Timestamp) -> String {
+    join(values(autoscaler, "spec.metrics.resource").into_iter().map(|it| {
+        match it["target"]["averageUtilization"].as_u64() {
+            Some(percent) => format!("{}: {percent}%", it["name"].text()),
+            None => format!("{}: {}", it["name"].text(), joined(it, "target.averageValue")),
+        }
+    }))
+}

@@ -1,0 +1,123 @@
+//! The status of Deployments, StatefulSets, DaemonSets and Jobs, in the terms that kubectl and Helm wait for.
+
+use super::meta::{self, condition, time};
+use super::revisions::REVISION_ANNOTATION;
+use super::workload::{Workload, hash_of, revision_name};
+use crate::object::Object;
+use rswarm_control::convergence::{self, ConvergenceStatus};
+use rswarm_control::model::Observed;
+use serde_json::{Value, json};
+
+/// The label by which a Job selects its pods.
+pub(super) const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
+
+pub(super) fn with_status(workload: &Workload<'_>) -> Object {
+    let (mut object, name) = (workload.object.clone(), workload.object.name());
+    if object.kind() == "Job" {
+        if object.0["spec"]["selector"].is_null() {
+            meta::set(&mut object, "spec.selector.matchLabels", JOB_NAME_LABEL, name);
+        }
+        meta::set_section(&mut object, "status", job(workload));
+        return object;
+    }
+    let (desired, pods) = (workload.desired_count(), workload.count(|_| true));
+    let (ready, updated) =
+        (workload.count(|it| workload.is_ready(it)), workload.count(|it| workload.is_updated(it)));
+    let unavailable = Some(desired.saturating_sub(ready)).filter(|count| *count > 0);
+    let mut status = match workload.object.kind() {
+        "DaemonSet" => json!({
+            "desiredNumberScheduled": desired,
+            "currentNumberScheduled": pods.min(desired),
+            "updatedNumberScheduled": updated,
+            "numberMisscheduled": 0,
+            "numberReady": ready.min(desired),
+            // While two pods share a node, the old one must not make the new one count as available.
+            "numberAvailable": ready.saturating_sub(pods.saturating_sub(desired)),
+            "numberUnavailable": unavailable,
+        }),
+        "StatefulSet" => {
+            let latest = workload.revisions.last().map_or("", |it| it.hash.as_str());
+            let mut hashes = workload.tasks.iter().map(|task| hash_of(&task.spec).unwrap_or_default());
+            let current = hashes.find(|hash| *hash != latest).unwrap_or(latest);
+            // Clients take equal revisions as the end of a rollout, but a changed ConfigMap keeps the template.
+            let suffix = if current == latest && updated < pods { "-outdated" } else { "" };
+            json!({
+                "updatedReplicas": updated,
+                "currentReplicas": if updated < pods { pods - updated } else { pods },
+                "currentRevision": revision_name(name, current) + suffix,
+                "updateRevision": revision_name(name, latest),
+            })
+        }
+        "Deployment" => {
+            let number = workload.revisions.last().map(|it| it.number.to_string());
+            meta::set(&mut object, "metadata.annotations", REVISION_ANNOTATION, number);
+            let conditions = deployment_conditions(workload, ready, [pods, ready, updated] == [desired; 3]);
+            json!({"updatedReplicas": updated, "unavailableReplicas": unavailable, "conditions": conditions})
+        }
+        _ => json!({"fullyLabeledReplicas": pods}),
+    };
+    status["observedGeneration"] = object.0["metadata"]["generation"].clone();
+    if object.kind() != "DaemonSet" {
+        meta::set(&mut object, "spec", "replicas", desired);
+        for (key, count) in [("replicas", pods), ("readyReplicas", ready), ("availableReplicas", ready)] {
+            status[key] = count.into();
+        }
+    }
+    meta::set_section(&mut object, "status", status);
+    object
+}
+
+fn deployment_conditions(workload: &Workload<'_>, ready: usize, is_complete: bool) -> Value {
+    let (state, desired) = (workload.state, workload.desired_count());
+    let since = workload.service.map_or(workload.created_at(), |it| it.spec_since);
+    let tolerance = workload.object.at("spec.strategy.rollingUpdate.maxUnavailable");
+    let tolerated =
+        crate::quantity::number_or_percentage(&tolerance, desired as u32, false).unwrap_or(0) as usize;
+    let is_available = ready + tolerated >= desired && (ready > 0 || desired == 0);
+    let failure = workload.service.and_then(|service| match &service.update_status {
+        Some(status) => (status.state.is_paused() || status.automatic).then(|| status.message.clone()),
+        None if ready > 0 => None,
+        None => convergence::deadline_exceeded_message(state, service.id, state.cluster_time()),
+    });
+    let progressing = match failure {
+        _ if is_complete => condition("Progressing", true, "NewReplicaSetAvailable", "", since),
+        // Clients stop waiting for no other reason.
+        Some(message) => condition("Progressing", false, "ProgressDeadlineExceeded", &message, since),
+        None => condition("Progressing", true, "ReplicaSetUpdated", "", since),
+    };
+    let reason = if is_available { "MinimumReplicasAvailable" } else { "MinimumReplicasUnavailable" };
+    let blocked = workload.blocked().map(|why| condition("ReplicaFailure", true, "FailedCreate", why, since));
+    json!([condition("Available", is_available, reason, "", since), progressing, blocked])
+}
+
+fn job(workload: &Workload<'_>) -> Value {
+    let progress = workload.service.and_then(|it| convergence::service_progress(workload.state, it.id));
+    let Some((service, progress)) = workload.service.zip(progress) else { return json!({}) };
+    let ended_at = workload.tasks.iter().map(|task| task.status.at).fold(service.version_since, Ord::max);
+    let is_suspended = workload.object.0["spec"]["suspend"] == true;
+    let is_complete = progress.completed >= progress.replicas && !is_suspended && !service.is_gated();
+    let outcome = if is_suspended {
+        Some(condition("Suspended", true, "JobSuspended", "", service.spec_since))
+    } else if is_complete {
+        Some(condition("Complete", true, "CompletionsReached", "", ended_at))
+    } else if progress.status == ConvergenceStatus::GivenUp {
+        let is_late = service.job_deadline_at().is_some_and(|due| Some(due) <= service.expired_at);
+        let reason = if is_late { "DeadlineExceeded" } else { "BackoffLimitExceeded" };
+        let message = progress.stuck_task.map(|it| it.message).unwrap_or_default();
+        Some(condition("Failed", true, reason, &message, ended_at))
+    } else {
+        None
+    };
+    let attempts = workload.state.tasks_of(service.id).filter(|it| it.spec_version == service.spec_version);
+    let failed = attempts.filter(|it| matches!(it.observed, Observed::Failed | Observed::Rejected));
+    let positive = |count: usize| Some(count).filter(|count| *count > 0);
+    json!({
+        "startTime": time(service.version_since),
+        "completionTime": is_complete.then(|| time(ended_at)),
+        "active": positive(workload.count(|task| task.is_live())),
+        "ready": workload.count(|task| workload.is_ready(task)),
+        "succeeded": positive(progress.completed as usize),
+        "failed": positive(failed.count()),
+        "conditions": outcome.map(|outcome| [outcome]),
+    })
+}

@@ -1,0 +1,116 @@
+//! What Kubernetes clients read: stored objects with their status, and objects that are derived from the cluster's
+//! state. Everything is a pure function of the caller's view, so a watch can compare successive results.
+
+mod cells;
+mod cluster;
+mod containers;
+mod controllers;
+mod events;
+mod meta;
+mod native;
+mod network;
+mod pods;
+mod policies;
+mod revisions;
+mod table;
+#[cfg(test)]
+mod tests;
+mod workload;
+
+pub use cluster::{find_node, node_name};
+pub use native::container_name;
+pub use pods::{find_task, pod_name};
+pub use table::table;
+
+use crate::object::Object;
+use crate::resource::Resource;
+use meta::Scope;
+use rswarm_control::state::State;
+use workload::Workload;
+
+/// The objects of a kind in one namespace or in all, by namespace and name.
+pub fn list(state: &State, resource: &Resource, namespace: Option<&str>) -> Vec<Object> {
+    select(
+        state,
+        resource.kind,
+        Scope { namespace: namespace.filter(|_| resource.is_namespaced), name: None },
+    )
+}
+
+/// One object. The namespace of a cluster-wide kind is ignored.
+pub fn get(state: &State, resource: &Resource, namespace: &str, name: &str) -> Option<Object> {
+    select(
+        state,
+        resource.kind,
+        Scope { namespace: resource.is_namespaced.then_some(namespace), name: Some(name) },
+    )
+    .pop()
+}
+
+fn select(state: &State, kind: &str, scope: Scope<'_>) -> Vec<Object> {
+    let all = Scope { name: None, ..scope };
+    let workloads = |kinds: &[&str]| Workload::list(state, kinds, all).into_iter();
+    let mut objects: Vec<Object> = match kind {
+        "Pod" => workloads(workload::KINDS).flat_map(|it| pods::list(&it, scope.name)).collect(),
+        _ if workload::KINDS.contains(&kind) => {
+            Workload::list(state, &[kind], scope).iter().map(controllers::with_status).collect()
+        }
+        _ => scope.manifests(state).filter(|it| it.kind == kind).map(|it| meta::stored(state, it)).collect(),
+    };
+    match kind {
+        "ReplicaSet" => {
+            objects.extend(workloads(&["Deployment"]).flat_map(|it| revisions::replica_sets(&it)))
+        }
+        "ControllerRevision" => {
+            objects.extend(
+                workloads(&["StatefulSet", "DaemonSet"]).flat_map(|it| revisions::controller_revisions(&it)),
+            );
+        }
+        "PersistentVolumeClaim" => {
+            objects.extend(workloads(&["StatefulSet"]).flat_map(|it| policies::slot_claims(&it)))
+        }
+        "CronJob" => objects.extend(state.cron_jobs().filter_map(|job| native::cron_job(state, job))),
+        "Node" => objects.extend(state.nodes().map(|node| cluster::node(state, node))),
+        "Namespace" => objects.extend(cluster::namespaces(state)),
+        "Event" => objects.extend(events::list(state, all)),
+        "Endpoints" | "EndpointSlice" => objects.extend(endpoints(state, kind, all)),
+        "Service" | "Ingress" | "HTTPRoute" => objects.iter_mut().for_each(|it| network::complete(state, it)),
+        _ => {}
+    }
+    objects.retain(|it| scope.contains(it.namespace(), it.name()));
+    // The sort is stable, so a stored object hides a derived one with its name.
+    objects.sort_by_cached_key(Object::key);
+    objects.dedup_by_key(|object| object.key());
+    objects.iter_mut().for_each(|object| policies::add_status(state, object));
+    objects
+}
+
+fn endpoints(state: &State, kind: &str, scope: Scope<'_>) -> Vec<Object> {
+    let mut found = Vec::new();
+    for services in select(state, "Service", scope).chunk_by(|a, b| a.namespace() == b.namespace()) {
+        let pods = select(state, "Pod", Scope { namespace: Some(services[0].namespace()), name: None });
+        for service in services {
+            let selected = pods
+                .iter()
+                .filter(|pod| crate::selector::contains_all(&service.0["spec"]["selector"], pod.labels()));
+            let version = selected.chain([service]).map(meta::version).max().unwrap_or_default();
+            let objects = match kind {
+                "Endpoints" => Vec::from_iter(network::endpoints(service, &pods)),
+                _ => network::endpoint_slices(service, &pods),
+            };
+            for mut object in objects {
+                let uid = meta::uid(&format!("{} {}", service.0["metadata"]["uid"], object.key()));
+                meta::set(&mut object, "metadata", "uid", uid);
+                meta::set(
+                    &mut object,
+                    "metadata",
+                    "creationTimestamp",
+                    service.0["metadata"]["creationTimestamp"].clone(),
+                );
+                meta::raise_version(&mut object, version);
+                found.push(object);
+            }
+        }
+    }
+    found
+}

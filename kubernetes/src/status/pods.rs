@@ -1,0 +1,174 @@
+//! Tasks as Pods.
+
+use super::controllers::JOB_NAME_LABEL;
+use super::meta::{self, Scope, condition, non_empty, time};
+use super::workload::{self, Workload, hash_of, is_lost, revision_name};
+use super::{cluster, containers, native};
+use crate::json::Json;
+use crate::object::Object;
+use rswarm_control::model::{Desired, Observed, Service, Step, Task, local_name};
+use rswarm_control::state::State;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// The task that a pod stands for.
+pub fn find_task<'a>(state: &'a State, namespace: &str, pod: &str) -> Option<&'a Arc<Task>> {
+    let workloads = Workload::list(state, workload::KINDS, Scope { namespace: Some(namespace), name: None });
+    workloads.iter().find_map(|it| it.tasks.iter().copied().find(|task| name_in(it, task) == pod))
+}
+
+/// The name of a task's pod.
+pub fn pod_name(state: &State, task: &Task) -> String {
+    match hash_of(&task.spec).and_then(|_| native::manifest_of(state, workload::KINDS, &task.service_name)) {
+        Some(manifest) => name(&manifest.kind, &manifest.name, task),
+        None => {
+            let kind = state.service(task.service).map_or("", |it| native::kind(&it.spec));
+            name(kind, local_name(&task.service_name), task)
+        }
+    }
+}
+
+/// A workload's pods, or only the one with this name.
+pub(super) fn list(workload: &Workload<'_>, name: Option<&str>) -> Vec<Object> {
+    if workload.object.kind() == "Pod" && workload.tasks.is_empty() {
+        let mut pod = workload.object.clone();
+        meta::set_section(&mut pod, "status", json!({"phase": "Pending", "message": workload.blocked()}));
+        return vec![pod];
+    }
+    let tasks = workload.tasks.iter().filter(|task| name.is_none_or(|name| name_in(workload, task) == name));
+    tasks.filter_map(|task| Some(pod(workload, workload.service?, task))).collect()
+}
+
+/// A task's pod with at least its name and UID.
+pub(super) fn identify(workload: &Workload<'_>, task: &Task) -> Object {
+    if workload.object.kind() == "Pod" {
+        return workload.object.clone();
+    }
+    let name = name_in(workload, task);
+    meta::derived(
+        "Pod",
+        (workload.object.namespace(), &name),
+        &task.id.to_string(),
+        task.meta.created_at,
+        task.meta.version,
+    )
+}
+
+fn name_in(workload: &Workload<'_>, task: &Task) -> String {
+    name(workload.object.kind(), workload.object.name(), task)
+}
+
+fn name(kind: &str, workload: &str, task: &Task) -> String {
+    match kind {
+        "Pod" => workload.to_owned(),
+        "StatefulSet" => format!("{workload}-{}", task.slot),
+        _ => format!("{workload}-{}", task.id),
+    }
+}
+
+fn pod(workload: &Workload<'_>, service: &Service, task: &Task) -> Object {
+    let (state, mut pod) = (workload.state, identify(workload, task));
+    if workload.object.kind() != "Pod" {
+        apply_template(&mut pod, workload, service, task);
+        let stop = task
+            .history
+            .iter()
+            .find(|it| matches!(it.to, Step::Desired(Desired::Shutdown | Desired::Remove)));
+        if let Some(stop) = stop.filter(|_| task.is_live()) {
+            let grace = task.spec.containers.iter().map(|it| it.stop_grace).max().unwrap_or_default();
+            meta::set(&mut pod, "metadata", "deletionTimestamp", time(stop.at.after(grace)));
+            meta::set(&mut pod, "metadata", "deletionGracePeriodSeconds", grace.as_secs());
+        }
+    }
+    let node = task.node.and_then(|node| state.node(node));
+    meta::set(&mut pod, "spec", "nodeName", node.map(|node| cluster::node_name(state, node)));
+    let host_ip = node.and_then(|node| cluster::address(node));
+    let own_ip = task.addresses.first().map(|(_, address)| address.to_string());
+    let pod_ip = own_ip.or(host_ip.clone().filter(|_| task.spec.is_on_host()));
+    let is_final =
+        service.spec.mode.is_job() || service.may_complete() && task.observed == Observed::Completed;
+    let statuses = |key: &str| {
+        let all = pod.0["spec"][key]
+            .items()
+            .iter()
+            .filter_map(|it| containers::status(task, it["name"].text(), is_final));
+        Some(Vec::from_iter(all)).filter(|all| !all.is_empty() && task.node.is_some())
+    };
+    let phase = match task.observed {
+        _ if task.is_live() && is_lost(state, task) => "Unknown",
+        Observed::Completed if is_final => "Succeeded",
+        _ if is_final && !task.is_live() => "Failed",
+        Observed::Rejected => "Pending",
+        _ if containers::is_initialized(task) => "Running",
+        _ => "Pending",
+    };
+    let status = json!({
+        "phase": phase,
+        "message": non_empty(&task.status.error),
+        "conditions": conditions(workload, task),
+        "startTime": node.map(|_| time(task.meta.created_at)),
+        "hostIP": host_ip,
+        "podIP": pod_ip,
+        "podIPs": pod_ip.as_ref().map(|ip| json!([{"ip": ip}])),
+        "initContainerStatuses": statuses("initContainers"),
+        "containerStatuses": statuses("containers"),
+    });
+    meta::set_section(&mut pod, "status", status);
+    pod
+}
+
+/// Adds the spec, the labels and the controller.
+fn apply_template(pod: &mut Object, workload: &Workload<'_>, service: &Service, task: &Task) {
+    let (owner, name) = (&workload.object, pod.name().to_owned());
+    let revision = workload.manifest.and_then(|_| workload.revisions.iter().rfind(|it| it.has(task)));
+    let template =
+        revision.map_or_else(|| native::template(&service.spec, &task.spec), |it| it.template.clone());
+    for key in ["labels", "annotations"] {
+        meta::set(pod, "metadata", key, template["metadata"][key].clone());
+    }
+    meta::set_section(pod, "spec", template["spec"].clone());
+    meta::set_controller(pod, owner);
+    let hash = hash_of(&task.spec).unwrap_or_default();
+    let labels = match owner.kind() {
+        "Deployment" => {
+            meta::set_controller(
+                pod,
+                &workload.child("ReplicaSet", &revision_name(owner.name(), hash), task.meta.created_at),
+            );
+            vec![("pod-template-hash", hash.to_owned())]
+        }
+        "StatefulSet" => {
+            meta::set(pod, "spec", "hostname", name.as_str());
+            meta::set(pod, "spec", "subdomain", non_empty(owner.at("spec.serviceName").text()));
+            vec![
+                ("apps.kubernetes.io/pod-index", task.slot.to_string()),
+                ("controller-revision-hash", revision_name(owner.name(), hash)),
+                ("statefulset.kubernetes.io/pod-name", name),
+            ]
+        }
+        "DaemonSet" => vec![("controller-revision-hash", hash.to_owned())],
+        "Job" => vec![(JOB_NAME_LABEL, owner.name().to_owned()), ("job-name", owner.name().to_owned())],
+        _ => Vec::new(),
+    };
+    labels.iter().for_each(|(key, value)| meta::set(pod, "metadata.labels", key, non_empty(value)));
+}
+
+fn conditions(workload: &Workload<'_>, task: &Task) -> Value {
+    let (created_at, changed_at) = (task.meta.created_at, task.status.at);
+    if task.node.is_none() {
+        let reason = if task.note.is_empty() { "" } else { "Unschedulable" };
+        return json!([condition("PodScheduled", false, reason, &task.note, created_at)]);
+    }
+    let is_ready = workload.is_ready(task);
+    let reason = match task.observed {
+        _ if is_ready => "",
+        Observed::Completed => "PodCompleted",
+        _ => "ContainersNotReady",
+    };
+    json!([
+        condition("Initialized", containers::is_initialized(task), "", "", created_at),
+        condition("Ready", is_ready, reason, "", changed_at),
+        condition("ContainersReady", is_ready, reason, "", changed_at),
+        condition("PodScheduled", true, "", "", created_at),
+    ])
+}

@@ -1,0 +1,123 @@
+//! The status of the kinds that describe or govern workloads: schedules, autoscalers, budgets, quotas and claims.
+
+use super::meta::{self, Scope, byte_quantity, cpu_quantity, time};
+use super::native;
+use super::workload::{self, Workload, service_of};
+use crate::json::Json;
+use crate::object::Object;
+use crate::quantity::number_or_percentage;
+use crate::{selector, translate};
+use rswarm_control::model::{QuotaResource, qualify};
+use rswarm_control::state::State;
+use rswarm_control::{Timestamp, convergence, namespaces};
+use serde_json::{Value, json};
+
+/// Adds the status of an object, if it has one of these kinds.
+pub(super) fn add_status(state: &State, object: &mut Object) {
+    let spec = &object.0["spec"];
+    let (status, version) = match object.kind() {
+        "Namespace" => (json!({"phase": "Active"}), 0),
+        // A volume is created when its first task starts, so a claim never waits for one.
+        "PersistentVolumeClaim" => (
+            json!({"phase": "Bound", "accessModes": spec["accessModes"], "capacity": spec["resources"]["requests"]}),
+            0,
+        ),
+        "PersistentVolume" => {
+            (json!({"phase": if spec["claimRef"].is_null() { "Available" } else { "Bound" }}), 0)
+        }
+        "ResourceQuota" => (quota(state, object), 0),
+        "PodDisruptionBudget" => budget(state, object),
+        "CronJob" => cron_job(state, object).unwrap_or((json!({}), 0)),
+        "HorizontalPodAutoscaler" => autoscaler(state, object).unwrap_or((json!({"desiredReplicas": 0}), 0)),
+        _ => return,
+    };
+    meta::set_section(object, "status", status);
+    meta::raise_version(object, version);
+}
+
+/// The claims that a StatefulSet's templates give its pods.
+pub(super) fn slot_claims(workload: &Workload<'_>) -> Vec<Object> {
+    let (spec, mut claims) = (&workload.object.0["spec"], Vec::new());
+    for template in spec["volumeClaimTemplates"].items() {
+        for task in &workload.tasks {
+            let name =
+                format!("{}-{}-{}", template["metadata"]["name"].text(), workload.object.name(), task.slot);
+            let mut claim = workload.child("PersistentVolumeClaim", &name, workload.created_at());
+            meta::set(&mut claim, "metadata", "labels", spec["selector"]["matchLabels"].clone());
+            meta::set_section(&mut claim, "spec", template["spec"].clone());
+            claims.push(claim);
+        }
+    }
+    claims
+}
+
+fn cron_job(state: &State, object: &Object) -> Option<(Value, u64)> {
+    let find = |name: &str| state.cron_job(&qualify(object.namespace(), name));
+    let job = find(object.name()).or_else(|| find(&translate::service_name(object.name())))?;
+    let runs = |run: &rswarm_control::model::CronRun| state.service(run.service?);
+    let active =
+        job.active_runs().filter_map(runs).map(|service| meta::reference(&native::workload(state, service)));
+    let scheduled = job.history.iter().filter(|run| !run.manual).map(|run| run.scheduled_at.0).max();
+    let status = json!({
+        "active": Some(Vec::from_iter(active)).filter(|it| !it.is_empty()),
+        "lastScheduleTime": scheduled.map(|at| time(Timestamp(at))),
+        "lastSuccessfulTime": job.last_success.map(|at| time(Timestamp(at.0))),
+    });
+    Some((status, job.history.iter().filter_map(runs).map(|it| it.meta.version).fold(job.version, u64::max)))
+}
+
+fn autoscaler(state: &State, object: &Object) -> Option<(Value, u64)> {
+    let service = service_of(state, object.namespace(), object.at("spec.scaleTargetRef.name").text())?;
+    let counts = convergence::task_counts(state, service);
+    let scaled_at = service.last_scale_decision().map(|it| time(it.at));
+    let status = json!({"currentReplicas": counts.running, "desiredReplicas": counts.desired, "lastScaleTime": scaled_at});
+    Some((status, service.meta.version))
+}
+
+fn budget(state: &State, object: &Object) -> (Value, u64) {
+    let (spec, mut expected, mut healthy, mut version) = (&object.0["spec"], 0_u32, 0_u32, 0);
+    for workload in
+        Workload::list(state, workload::KINDS, Scope { namespace: Some(object.namespace()), name: None })
+    {
+        if workload
+            .object
+            .pod_template()
+            .is_some_and(|it| selector::matches(&spec["selector"], &it.at("metadata.labels")))
+        {
+            expected = expected.saturating_add(workload.desired_count() as u32);
+            healthy += workload.count(|task| workload.is_ready(task)) as u32;
+            version = version.max(meta::version(&workload.object));
+        }
+    }
+    let amount = |key: &str| number_or_percentage(&spec[key], expected, true);
+    let desired = amount("minAvailable")
+        .or(amount("maxUnavailable").map(|max| expected.saturating_sub(max)))
+        .unwrap_or(0);
+    let status = json!({
+        "observedGeneration": object.0["metadata"]["generation"],
+        "expectedPods": expected,
+        "currentHealthy": healthy,
+        "desiredHealthy": desired,
+        "disruptionsAllowed": healthy.saturating_sub(desired),
+    });
+    (status, version)
+}
+
+fn quota(state: &State, object: &Object) -> Value {
+    let (hard, demand) = (&object.0["spec"]["hard"], namespaces::demand(state, object.namespace()));
+    let used = |key: &str| match key
+        .trim_start_matches("requests.")
+        .trim_start_matches("limits.")
+        .trim_start_matches("count/")
+    {
+        "cpu" => cpu_quantity(demand[QuotaResource::Cpu]),
+        "memory" => byte_quantity(demand[QuotaResource::Memory]),
+        "pods" => Some(demand[QuotaResource::Tasks].to_string()),
+        "secrets" => Some(demand[QuotaResource::Secrets].to_string()),
+        "persistentvolumeclaims" => Some(demand[QuotaResource::Volumes].to_string()),
+        "services.nodeports" => Some(demand[QuotaResource::Ports].to_string()),
+        "nvidia.com/gpu" => Some(demand[QuotaResource::Gpus].to_string()),
+        _ => None,
+    };
+    json!({"hard": hard, "used": Value::from_iter(hard.entries().map(|(key, _)| (key.clone(), used(key))))})
+}

@@ -1,0 +1,62 @@
+//! A workload's pod templates as ReplicaSets and ControllerRevisions, which `kubectl rollout` and Helm read.
+
+use super::meta::{self, non_empty};
+use super::workload::{Revision, Workload, revision_name};
+use crate::object::Object;
+use serde_json::json;
+
+pub(super) const REVISION_ANNOTATION: &str = "deployment.kubernetes.io/revision";
+
+pub(super) fn replica_sets(workload: &Workload<'_>) -> Vec<Object> {
+    let replica_set = |(age, revision): (usize, &Revision<'_>)| {
+        let mut object = record(workload, "ReplicaSet", revision);
+        let pods = workload.count(|task| revision.has(task));
+        // A changed ConfigMap keeps the template, and Helm waits only for the latest ReplicaSet to be ready.
+        let ready = workload.count(|task| {
+            revision.has(task) && workload.is_ready(task) && (age > 0 || workload.is_updated(task))
+        });
+        let replicas = if age == 0 { workload.desired_count() } else { pods };
+        let spec = json!({"replicas": replicas, "selector": workload.object.0["spec"]["selector"], "template": revision.template});
+        meta::set_section(&mut object, "spec", spec);
+        for path in ["metadata.labels", "spec.selector.matchLabels", "spec.template.metadata.labels"] {
+            meta::set(&mut object, path, "pod-template-hash", non_empty(&revision.hash));
+        }
+        meta::set(&mut object, "metadata.annotations", REVISION_ANNOTATION, revision.number.to_string());
+        meta::set(&mut object, "metadata", "generation", 1);
+        let status = json!({
+            "observedGeneration": 1,
+            "replicas": pods,
+            "fullyLabeledReplicas": pods,
+            "readyReplicas": ready,
+            "availableReplicas": ready,
+        });
+        meta::set_section(&mut object, "status", status);
+        object
+    };
+    workload.revisions.iter().rev().enumerate().map(replica_set).collect()
+}
+
+pub(super) fn controller_revisions(workload: &Workload<'_>) -> Vec<Object> {
+    let controller_revision = |revision: &Revision<'_>| {
+        let mut object = record(workload, "ControllerRevision", revision);
+        meta::set_section(&mut object, "revision", revision.number.into());
+        meta::set_section(&mut object, "data", json!({"spec": {"template": revision.template}}));
+        meta::set(&mut object, "data.spec.template", "$patch", "replace");
+        object
+    };
+    workload.revisions.iter().rev().map(controller_revision).collect()
+}
+
+fn record(workload: &Workload<'_>, kind: &str, revision: &Revision<'_>) -> Object {
+    let mut object =
+        workload.child(kind, &revision_name(workload.object.name(), &revision.hash), revision.created_at);
+    meta::set(&mut object, "metadata", "labels", revision.template["metadata"]["labels"].clone());
+    meta::set(
+        &mut object,
+        "metadata.annotations",
+        "kubernetes.io/change-cause",
+        non_empty(revision.change_cause),
+    );
+    meta::set_controller(&mut object, &workload.object);
+    object
+}

@@ -1,0 +1,189 @@
+//! Pairs each workload with its service, its pod templates and the tasks that appear as its pods.
+
+use super::meta::{self, Scope};
+use super::native;
+use crate::object::Object;
+use crate::translate::{self, TEMPLATE_HASH_LABEL};
+use rswarm_control::model::{Manifest, Service, Slot, Task, TaskSpec, local_name, namespace_of, qualify};
+use rswarm_control::state::State;
+use rswarm_control::{Timestamp, convergence};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The kinds that become a service.
+pub(super) const KINDS: &[&str] =
+    &["Deployment", "StatefulSet", "DaemonSet", "Job", "Pod", "ReplicaSet", "ReplicationController"];
+
+/// A stored workload, a run of a cron job, or a native service.
+pub(super) struct Workload<'a> {
+    pub(super) state: &'a State,
+    /// The object, without a status.
+    pub(super) object: Object,
+    pub(super) manifest: Option<&'a Manifest>,
+    /// The service; `None` if the workload has always been blocked.
+    pub(super) service: Option<&'a Service>,
+    /// The tasks that appear as pods.
+    pub(super) tasks: Vec<&'a Arc<Task>>,
+    /// The pod templates, oldest first.
+    pub(super) revisions: Vec<Revision<'a>>,
+}
+
+/// A pod template that a workload has had.
+pub(super) struct Revision<'a> {
+    pub(super) number: u64,
+    pub(super) hash: String,
+    pub(super) template: Value,
+    pub(super) change_cause: &'a str,
+    pub(super) created_at: Timestamp,
+}
+
+impl<'a> Workload<'a> {
+    pub(super) fn list(state: &'a State, kinds: &[&str], scope: Scope<'_>) -> Vec<Self> {
+        let (mut found, mut translated) = (Vec::new(), BTreeSet::new());
+        let all = Scope { name: None, ..scope };
+        for manifest in all.manifests(state).filter(|it| KINDS.contains(&it.kind.as_str())) {
+            let service = service_of(state, &manifest.namespace, &manifest.name)
+                .filter(|it| hash_of(&it.spec.task).is_some());
+            translated.extend(service.map(|it| it.id));
+            if kinds.contains(&manifest.kind.as_str()) && scope.contains(&manifest.namespace, &manifest.name)
+            {
+                found.push(Self::new(state, meta::stored(state, manifest), Some(manifest), service));
+            }
+        }
+        for service in state.services().filter(|it| !translated.contains(&it.id)) {
+            let name = &service.spec.name;
+            if kinds.contains(&native::kind(&service.spec))
+                && scope.contains(namespace_of(name), local_name(name))
+                && !translate::network::is_placeholder(&service.spec)
+            {
+                found.push(Self::new(state, native::workload(state, service), None, Some(service)));
+            }
+        }
+        found
+    }
+
+    fn new(
+        state: &'a State,
+        mut object: Object,
+        manifest: Option<&'a Manifest>,
+        service: Option<&'a Service>,
+    ) -> Self {
+        let tasks = service.map(|it| visible_tasks(state, it, object.kind())).unwrap_or_default();
+        let mut revisions = Vec::new();
+        for stored in manifest.into_iter().flat_map(|it| &it.revisions) {
+            let template: Value = serde_json::from_str(&stored.json).unwrap_or_default();
+            let (number, created_at, hash) = (stored.number, stored.created_at, stored.hash.clone());
+            revisions.push(Revision {
+                number,
+                hash,
+                template,
+                change_cause: &stored.change_cause,
+                created_at,
+            });
+        }
+        if let Some(service) = service {
+            let version =
+                state.tasks_of(service.id).map(|task| task.meta.version).fold(service.meta.version, u64::max);
+            meta::raise_version(&mut object, version);
+            if revisions.is_empty() {
+                let hash = hash_of(&service.desired_spec().task).unwrap_or_default().to_owned();
+                let template = object.pod_template().map(|it| it.value.clone()).unwrap_or_default();
+                let (number, created_at) = (service.spec_version, service.meta.created_at);
+                revisions.push(Revision { number, hash, template, change_cause: "", created_at });
+            }
+        }
+        Self { state, object, manifest, service, tasks, revisions }
+    }
+
+    /// Why the latest spec is not in effect, if it is not.
+    pub(super) fn blocked(&self) -> Option<&'a str> {
+        meta::non_empty(&self.manifest?.blocked)
+    }
+
+    /// The number of pods that should run.
+    pub(super) fn desired_count(&self) -> usize {
+        let declared = self.object.0["spec"]["replicas"].as_u64().map(|count| count as usize);
+        let actual = self.service.map(|it| convergence::desired_task_count(self.state, it) as usize);
+        let is_autoscaled = self.service.is_some_and(|it| it.autoscale.is_some());
+        let is_deferred = self.blocked().is_some() || self.service.is_some_and(|it| it.pending.is_some());
+        declared.filter(|_| is_deferred && !is_autoscaled).or(actual).or(declared).unwrap_or(1)
+    }
+
+    /// Counts pods, except those that are terminating.
+    pub(super) fn count(&self, matches: impl Fn(&Task) -> bool) -> usize {
+        self.tasks.iter().filter(|task| task.is_wanted() && matches(task)).count()
+    }
+
+    pub(super) fn is_ready(&self, task: &Task) -> bool {
+        task.is_wanted() && task.is_serving() && !is_lost(self.state, task)
+    }
+
+    /// Whether a task runs the latest template, with the latest configuration.
+    pub(super) fn is_updated(&self, task: &Task) -> bool {
+        let node = task.node.and_then(|node| self.state.node(node)).map(|node| &**node);
+        self.blocked().is_none()
+            && self.revisions.last().is_some_and(|latest| latest.has(task))
+            && self.service.is_some_and(|it| it.pending.is_none() && convergence::is_current(it, task, node))
+    }
+
+    pub(super) fn created_at(&self) -> Timestamp {
+        self.manifest
+            .map(|it| it.created_at)
+            .or(self.service.map(|it| it.meta.created_at))
+            .unwrap_or_default()
+    }
+
+    /// An object that belongs to the workload.
+    pub(super) fn child(&self, kind: &str, name: &str, created_at: Timestamp) -> Object {
+        let owner = &self.object;
+        meta::derived(
+            kind,
+            (owner.namespace(), name),
+            owner.at("metadata.uid").text(),
+            created_at,
+            meta::version(owner),
+        )
+    }
+}
+
+impl Revision<'_> {
+    pub(super) fn has(&self, task: &Task) -> bool {
+        hash_of(&task.spec).unwrap_or_default() == self.hash
+    }
+}
+
+/// The hash of the pod template that a spec was translated from, if it was.
+pub(super) fn hash_of(spec: &TaskSpec) -> Option<&str> {
+    spec.containers.first()?.labels.get(TEMPLATE_HASH_LABEL).map(String::as_str)
+}
+
+/// The name of a workload's ReplicaSet or ControllerRevision.
+pub(super) fn revision_name(workload: &str, hash: &str) -> String {
+    if hash.is_empty() { workload.to_owned() } else { format!("{workload}-{hash}") }
+}
+
+pub(super) fn service_of<'a>(state: &'a State, namespace: &str, workload: &str) -> Option<&'a Service> {
+    state.service_by_name(&qualify(namespace, &translate::service_name(workload))).map(|it| &**it)
+}
+
+pub(super) fn is_lost(state: &State, task: &Task) -> bool {
+    task.node.is_some_and(|node| state.node(node).is_none_or(|node| node.status.is_lost()))
+}
+
+/// The tasks that appear as pods: live ones, and otherwise the last task of a slot until it is replaced.
+fn visible_tasks<'a>(state: &'a State, service: &Service, kind: &str) -> Vec<&'a Arc<Task>> {
+    let mut slots: BTreeMap<Slot, Vec<&Arc<Task>>> = BTreeMap::new();
+    state.tasks_of(service.id).for_each(|task| slots.entry(task.slot).or_default().push(task));
+    let mut visible = Vec::new();
+    for mut tasks in slots.into_values() {
+        tasks.sort_by_key(|task| task.meta.number);
+        let last = tasks.last().copied().filter(|task| task.is_wanted() || kind == "Pod");
+        tasks.retain(|task| task.is_live() && !is_lost(state, task));
+        // These pods are named after their slot, so a successor appears once its predecessor is gone.
+        tasks.truncate(if matches!(kind, "Pod" | "StatefulSet") { 1 } else { usize::MAX });
+        visible.extend(last.filter(|_| tasks.is_empty()));
+        visible.extend(tasks);
+    }
+    visible
+}
