@@ -18,13 +18,33 @@ pub fn parse(
     budget: &mut Budget,
     marks: &mut MergeTags,
 ) -> Result<Vec<Node>, SyntaxError> {
+    let mut duplicates = Vec::new();
+    let documents = parse_documents(file, text, budget, marks, &mut duplicates);
+    duplicates.into_iter().next().map_or(documents, Err)
+}
+
+/// Like [`parse`], but mappings keep their repeated keys, which are reported separately.
+pub fn parse_documents(
+    file: &Arc<str>,
+    text: &str,
+    budget: &mut Budget,
+    marks: &mut MergeTags,
+    duplicates: &mut Vec<SyntaxError>,
+) -> Result<Vec<Node>, SyntaxError> {
     let options = granit_parser::options! {
         emit_comments: false,
         flow_nesting_limit: DEPTH_MAX,
         block_nesting_limit: DEPTH_MAX
     };
-    let mut builder =
-        Builder { file, budget, marks, frames: Vec::new(), anchors: BTreeMap::new(), documents: Vec::new() };
+    let mut builder = Builder {
+        file,
+        budget,
+        marks,
+        duplicates,
+        frames: Vec::new(),
+        anchors: BTreeMap::new(),
+        documents: Vec::new(),
+    };
     for event in Parser::new_from_str_with_options(text, options) {
         let (event, span) = event.map_err(|error| to_syntax_error(&error, text))?;
         builder.handle_event(event, span)?;
@@ -38,6 +58,7 @@ struct Builder<'a> {
     file: &'a Arc<str>,
     budget: &'a mut Budget,
     marks: &'a mut MergeTags,
+    duplicates: &'a mut Vec<SyntaxError>,
     /// The open lists and mappings, outermost first.
     frames: Vec<Frame>,
     anchors: BTreeMap<usize, (Node, Size)>,
@@ -180,7 +201,7 @@ impl Builder<'_> {
     fn insert_value(&mut self, node: Node, line: usize) -> Result<(), SyntaxError> {
         match self.frames.last_mut() {
             Some(Frame::List { items, .. }) => items.push(node),
-            Some(Frame::Map { entries, .. }) => entries.add(node, line)?,
+            Some(Frame::Map { entries, .. }) => entries.add(node, line, self.duplicates)?,
             None if node.value == Value::Null => {}
             None => self.documents.push(node),
         }
@@ -189,16 +210,21 @@ impl Builder<'_> {
 }
 
 impl Entries {
-    fn add(&mut self, node: Node, line: usize) -> Result<(), SyntaxError> {
+    fn add(&mut self, node: Node, line: usize, duplicates: &mut Vec<SyntaxError>) -> Result<(), SyntaxError> {
         match self.next.take() {
             Some(Expecting::Value(key)) => self.finished.push((key, node)),
             Some(Expecting::Merged) => self.merge(node, line)?,
-            None => self.next = Some(self.key(node, line)?),
+            None => self.next = Some(self.key(node, line, duplicates)?),
         }
         Ok(())
     }
 
-    fn key(&mut self, node: Node, line: usize) -> Result<Expecting, SyntaxError> {
+    fn key(
+        &mut self,
+        node: Node,
+        line: usize,
+        duplicates: &mut Vec<SyntaxError>,
+    ) -> Result<Expecting, SyntaxError> {
         let (name, quoted) = match node.value {
             Value::Text { text, quoted } => (text, quoted),
             Value::Null => return Err(SyntaxError::new(line, "the key before the colon is missing")),
@@ -213,7 +239,7 @@ impl Entries {
         }
         if let Some(first) = self.key_lines.insert(name.clone(), line) {
             let text = format!("duplicate key `{name}`, first defined on line {first}; remove one of them");
-            return Err(SyntaxError::new(line, text));
+            duplicates.push(SyntaxError::new(line, text));
         }
         Ok(Expecting::Value(Key { name, location: Location { line, ..node.location } }))
     }

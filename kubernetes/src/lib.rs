@@ -1,0 +1,25 @@
+//! Converts Kubernetes objects to and from the model in `control`, without disk, network or clock.
+//!
+//! An object is [parsed](manifest), [prepared](prepare) for storage, and then [translated](translate) together with the
+//! other objects of its namespace. [`status`] derives what clients read back from the cluster's state.
+
+pub mod convert;
+mod defaults;
+pub mod diagnostic;
+pub mod json;
+pub mod kustomize;
+pub mod manifest;
+pub mod object;
+pub mod patch;
+mod prepare;
+pub mod quantity;
+pub mod resource;
+pub mod schema;
+pub mod selector;
+pub mod status;
+pub mod support;
+pub mod translate;
+mod validate;
+pub mod write;
+
+pub use prepare::{FieldValidation, prepare};

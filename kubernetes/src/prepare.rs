@@ -1,0 +1,115 @@
+//! Brings a submitted object into the form in which it is stored, and rejects it if it is invalid or unsupported.
+
+#[cfg(test)]
+mod tests;
+mod versions;
+
+use crate::diagnostic::{Diagnostics, Severity};
+use crate::json::{object_mut, remove};
+use crate::object::Object;
+use crate::resource::{self, Handling, Resource, group_of};
+use crate::support::{Support, SupportTable, warned, whole};
+use crate::{defaults, schema, translate, validate};
+use rswarm_control::spelling::typo_hint;
+use serde_json::Value;
+use std::sync::LazyLock;
+
+/// What happens to a field that Kubernetes does not know. It is never stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FieldValidation {
+    /// It is an error.
+    #[default]
+    Strict,
+    /// It is a warning.
+    Warn,
+    /// It is dropped silently.
+    Ignore,
+}
+
+const FIELDS: &[Support] = &[
+    whole(
+        "ObjectMeta",
+        "name generateName namespace labels annotations uid resourceVersion generation creationTimestamp",
+    ),
+    warned("ObjectMeta", "finalizers", "deleting an object does not wait for finalizers"),
+    warned("ObjectMeta", "ownerReferences", "the object is not deleted with its owner"),
+    whole("LabelSelector", "matchLabels matchExpressions"),
+];
+
+static SUPPORT: LazyLock<SupportTable> =
+    LazyLock::new(|| SupportTable::new(&[translate::FIELDS, &[FIELDS]].concat()));
+
+/// Converts an object to its current version, fills in defaults and validates it. `old` is the object that it replaces.
+pub fn prepare(
+    object: &mut Object,
+    old: Option<&Object>,
+    unknown: FieldValidation,
+    diagnostics: &mut Diagnostics,
+) {
+    let mut own = Diagnostics::default();
+    match find_resource(object) {
+        Ok(resource) => prepare_known(object, resource, old, unknown, &mut own),
+        Err(message) => own.error(&object.at("kind"), message),
+    }
+    diagnostics.0.append(&mut own.0);
+}
+
+fn prepare_known(
+    object: &mut Object,
+    resource: &Resource,
+    old: Option<&Object>,
+    unknown: FieldValidation,
+    diagnostics: &mut Diagnostics,
+) {
+    remove(&mut object.0, "status");
+    let metadata = object_mut(&mut object.0, "metadata");
+    let dropped = ["managedFields", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds"];
+    for field in dropped.into_iter().chain((!resource.is_namespaced).then_some("namespace")) {
+        remove(metadata, field);
+    }
+    // Base64 may be wrapped.
+    let encoded = object.0.get_mut(if resource.kind == "Secret" { "data" } else { "binaryData" });
+    for (_, value) in encoded.and_then(Value::as_object_mut).into_iter().flatten() {
+        if let Value::String(text) = value {
+            text.retain(|c| c != '\r' && c != '\n');
+        }
+    }
+    versions::upgrade(object, resource, diagnostics);
+    let severity = match unknown {
+        FieldValidation::Strict => Some(Severity::Error),
+        FieldValidation::Warn => Some(Severity::Warning),
+        FieldValidation::Ignore => None,
+    };
+    schema::normalize(object, severity, diagnostics);
+    if diagnostics.has_errors() {
+        return;
+    }
+    defaults::fill(object);
+    validate::check(object, old, diagnostics);
+    match resource.handling {
+        Handling::Ignored(reason) => diagnostics.warn(&object.root(), format!("has no effect: {reason}")),
+        _ => SUPPORT.check(resource.kind, &object.root(), diagnostics),
+    }
+}
+
+fn find_resource(object: &Object) -> Result<&'static Resource, String> {
+    let (kind, group) = (object.kind(), group_of(object.api_version()));
+    let is_custom = group.contains('.') && !group.ends_with(".k8s.io");
+    let Some(resource) = Resource::for_kind(kind).filter(|it| !is_custom || it.group() == group) else {
+        return Err(match kind {
+            "Kustomization" if !is_custom => "apply a kustomization with `-k DIR`".to_owned(),
+            _ if is_custom => format!("{}; leave this object out", resource::NO_OPERATORS),
+            _ => format!(
+                "rswarm does not support this kind{}",
+                typo_hint(kind, resource::ALL.iter().map(|it| it.kind))
+            ),
+        });
+    };
+    match resource.handling {
+        Handling::Applied | Handling::Ignored(_) => Ok(resource),
+        Handling::Derived => {
+            Err("objects of this kind describe the cluster's state and cannot be submitted".into())
+        }
+        Handling::Rejected(reason) => Err(format!("{reason}; leave this object out")),
+    }
+}

@@ -1,0 +1,138 @@
+//! The kinds of objects that rswarm knows.
+
+use Handling::{Applied, Derived, Ignored, Rejected};
+
+/// A kind of object, with its names in the API.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Resource {
+    /// The group and version in which it is stored.
+    pub api_version: &'static str,
+    /// The kind.
+    pub kind: &'static str,
+    /// The name in URLs.
+    pub plural: &'static str,
+    /// The abbreviation for kubectl, if it is not empty.
+    pub short_name: &'static str,
+    /// Whether its objects belong to a namespace.
+    pub is_namespaced: bool,
+    /// What submitting an object does.
+    pub handling: Handling,
+}
+
+/// What submitting an object does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Handling {
+    /// It is stored and translated.
+    Applied,
+    /// It is stored, with this warning.
+    Ignored(&'static str),
+    /// It is rejected, because objects of this kind only describe the cluster's state.
+    Derived,
+    /// It is rejected for this reason.
+    Rejected(&'static str),
+}
+
+impl Resource {
+    /// The resource of a kind.
+    pub fn for_kind(kind: &str) -> Option<&'static Self> {
+        ALL.iter().find(|resource| resource.kind == kind)
+    }
+
+    /// The API group; empty for the core group.
+    pub fn group(&self) -> &'static str {
+        group_of(self.api_version)
+    }
+}
+
+/// The group in an `apiVersion`.
+pub fn group_of(api_version: &str) -> &str {
+    api_version.split_once('/').map_or("", |(group, _)| group)
+}
+
+type Text = &'static str;
+
+const fn namespaced(
+    api_version: Text,
+    kind: Text,
+    plural: Text,
+    short_name: Text,
+    handling: Handling,
+) -> Resource {
+    Resource { api_version, kind, plural, short_name, is_namespaced: true, handling }
+}
+
+const fn cluster_wide(
+    api_version: Text,
+    kind: Text,
+    plural: Text,
+    short_name: Text,
+    handling: Handling,
+) -> Resource {
+    Resource { api_version, kind, plural, short_name, is_namespaced: false, handling }
+}
+
+const ADMISSION: &str = "admissionregistration.k8s.io/v1";
+const CERT_MANAGER: &str = "cert-manager.io/v1";
+const GATEWAY: &str = "gateway.networking.k8s.io/v1";
+const MONITORING: &str = "monitoring.coreos.com/v1";
+const NETWORKING: &str = "networking.k8s.io/v1";
+const RBAC: &str = "rbac.authorization.k8s.io/v1";
+
+const CERTIFICATES: &str =
+    "the cluster orders the certificates of its routes itself; see `rswarm http update --help`";
+const METRICS: &str = "rswarm runs no Prometheus operator; use its service discovery instead";
+const ROLES: &str = "only a RoleBinding to `view`, `edit` or `admin` grants access";
+const ROUTES: &str = "the built-in gateway serves all routes";
+const VOLUMES: &str = "claims become volumes on a node's disk";
+pub(crate) const NO_OPERATORS: &str = "rswarm does not support custom resources or operators";
+const NO_WEBHOOKS: &str = "rswarm does not support admission webhooks";
+
+/// All resources.
+#[rustfmt::skip]
+pub const ALL: &[Resource] = &[
+    namespaced("v1", "Pod", "pods", "po", Applied),
+    namespaced("v1", "Service", "services", "svc", Applied),
+    namespaced("v1", "ConfigMap", "configmaps", "cm", Applied),
+    namespaced("v1", "Secret", "secrets", "", Applied),
+    namespaced("v1", "PersistentVolumeClaim", "persistentvolumeclaims", "pvc", Applied),
+    cluster_wide("v1", "PersistentVolume", "persistentvolumes", "pv", Applied),
+    cluster_wide("v1", "Namespace", "namespaces", "ns", Applied),
+    namespaced("v1", "ResourceQuota", "resourcequotas", "quota", Applied),
+    namespaced("v1", "LimitRange", "limitranges", "limits", Applied),
+    namespaced("v1", "ServiceAccount", "serviceaccounts", "sa", Applied),
+    namespaced("v1", "ReplicationController", "replicationcontrollers", "rc", Applied),
+    cluster_wide("v1", "Node", "nodes", "no", Derived),
+    namespaced("v1", "Event", "events", "ev", Derived),
+    namespaced("v1", "Endpoints", "endpoints", "ep", Derived),
+    namespaced("apps/v1", "Deployment", "deployments", "deploy", Applied),
+    namespaced("apps/v1", "StatefulSet", "statefulsets", "sts", Applied),
+    namespaced("apps/v1", "DaemonSet", "daemonsets", "ds", Applied),
+    namespaced("apps/v1", "ReplicaSet", "replicasets", "rs", Applied),
+    namespaced("apps/v1", "ControllerRevision", "controllerrevisions", "", Derived),
+    namespaced("batch/v1", "Job", "jobs", "", Applied),
+    namespaced("batch/v1", "CronJob", "cronjobs", "cj", Applied),
+    namespaced("autoscaling/v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers", "hpa", Applied),
+    namespaced("policy/v1", "PodDisruptionBudget", "poddisruptionbudgets", "pdb", Applied),
+    namespaced("discovery.k8s.io/v1", "EndpointSlice", "endpointslices", "", Derived),
+    namespaced(NETWORKING, "Ingress", "ingresses", "ing", Applied),
+    namespaced(NETWORKING, "NetworkPolicy", "networkpolicies", "netpol", Applied),
+    cluster_wide(NETWORKING, "IngressClass", "ingressclasses", "", Ignored(ROUTES)),
+    namespaced(GATEWAY, "HTTPRoute", "httproutes", "", Applied),
+    namespaced(GATEWAY, "Gateway", "gateways", "gtw", Ignored(ROUTES)),
+    cluster_wide(GATEWAY, "GatewayClass", "gatewayclasses", "gc", Ignored(ROUTES)),
+    namespaced(RBAC, "Role", "roles", "", Ignored(ROLES)),
+    namespaced(RBAC, "RoleBinding", "rolebindings", "", Applied),
+    cluster_wide(RBAC, "ClusterRole", "clusterroles", "", Ignored(ROLES)),
+    cluster_wide(RBAC, "ClusterRoleBinding", "clusterrolebindings", "", Ignored(ROLES)),
+    cluster_wide("storage.k8s.io/v1", "StorageClass", "storageclasses", "sc", Ignored(VOLUMES)),
+    cluster_wide("scheduling.k8s.io/v1", "PriorityClass", "priorityclasses", "pc", Applied),
+    namespaced(MONITORING, "ServiceMonitor", "servicemonitors", "", Ignored(METRICS)),
+    namespaced(MONITORING, "PodMonitor", "podmonitors", "", Ignored(METRICS)),
+    namespaced(MONITORING, "PrometheusRule", "prometheusrules", "", Ignored(METRICS)),
+    namespaced(CERT_MANAGER, "Certificate", "certificates", "cert", Ignored(CERTIFICATES)),
+    namespaced(CERT_MANAGER, "Issuer", "issuers", "", Ignored(CERTIFICATES)),
+    cluster_wide(CERT_MANAGER, "ClusterIssuer", "clusterissuers", "", Ignored(CERTIFICATES)),
+    cluster_wide("apiextensions.k8s.io/v1", "CustomResourceDefinition", "customresourcedefinitions", "crd", Rejected(NO_OPERATORS)),
+    cluster_wide(ADMISSION, "MutatingWebhookConfiguration", "mutatingwebhookconfigurations", "", Rejected(NO_WEBHOOKS)),
+    cluster_wide(ADMISSION, "ValidatingWebhookConfiguration", "validatingwebhookconfigurations", "", Rejected(NO_WEBHOOKS)),
+];

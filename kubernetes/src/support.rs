@@ -1,0 +1,92 @@
+//! Declares what happens to each field. A field that is set and not declared is rejected.
+
+use crate::diagnostic::Diagnostics;
+use crate::object::Field;
+use crate::schema;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// What happens to some fields of a type.
+#[derive(Clone, Copy, Debug)]
+pub struct Support {
+    /// The Kubernetes type, such as `Container`.
+    pub type_name: &'static str,
+    /// The fields, separated by spaces.
+    pub fields: &'static str,
+    /// What happens to them.
+    pub effect: Effect,
+}
+
+/// What happens to a field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// It is translated. The fields within it have their own declarations.
+    Applied,
+    /// It is translated with all fields within it.
+    Whole,
+    /// It has no effect, for this reason.
+    Warned(&'static str),
+    /// It is rejected for this reason.
+    Rejected(&'static str),
+}
+
+pub(crate) const fn applied(type_name: &'static str, fields: &'static str) -> Support {
+    Support { type_name, fields, effect: Effect::Applied }
+}
+
+pub(crate) const fn whole(type_name: &'static str, fields: &'static str) -> Support {
+    Support { type_name, fields, effect: Effect::Whole }
+}
+
+pub(crate) const fn warned(type_name: &'static str, fields: &'static str, reason: &'static str) -> Support {
+    Support { type_name, fields, effect: Effect::Warned(reason) }
+}
+
+pub(crate) const fn rejected(type_name: &'static str, fields: &'static str, reason: &'static str) -> Support {
+    Support { type_name, fields, effect: Effect::Rejected(reason) }
+}
+
+/// The declarations, by type and field.
+pub(crate) struct SupportTable(pub(crate) BTreeMap<&'static str, BTreeMap<&'static str, Effect>>);
+
+impl SupportTable {
+    pub(crate) fn new(lists: &[&[Support]]) -> Self {
+        let mut types = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for row in lists.iter().copied().flatten() {
+            let fields = row.fields.split_whitespace().map(|field| (field, row.effect));
+            types.entry(row.type_name).or_default().extend(fields);
+        }
+        Self(types)
+    }
+
+    /// Reports the fields of a value that are not applied.
+    pub(crate) fn check(&self, type_name: &str, value: &Field<'_>, diagnostics: &mut Diagnostics) {
+        value.list().iter().for_each(|item| self.check(type_name, item, diagnostics));
+        for (name, field) in value.map().into_iter().filter(|(_, field)| !is_empty(field)) {
+            let is_common =
+                matches!(name, "apiVersion" | "kind" | "metadata" | "spec") && value.path.is_empty();
+            let declared = self.0.get(type_name).and_then(|fields| fields.get(name)).copied();
+            match declared.or(is_common.then_some(Effect::Applied)) {
+                Some(Effect::Applied) => {
+                    if let Some(inner) = schema::field_type(type_name, name) {
+                        self.check(inner, &field, diagnostics);
+                    }
+                }
+                Some(Effect::Whole) => {}
+                Some(Effect::Warned(reason)) => diagnostics.warn(&field, reason),
+                Some(Effect::Rejected(reason)) => diagnostics.error(&field, reason),
+                None => diagnostics.error(&field, "rswarm does not support this field; remove it"),
+            }
+        }
+    }
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null | Value::Bool(false) => true,
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(entries) => entries.is_empty(),
+        Value::Bool(true) | Value::Number(_) => false,
+    }
+}

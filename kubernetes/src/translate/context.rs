@@ -1,0 +1,75 @@
+//! The input and the intermediate results of a translation.
+
+use crate::object::{Field, Object};
+use rswarm_control::model::{AutoscalePolicy, ContentKind, CronSpec, DeclaredService, Labels};
+use rswarm_control::state::State;
+use std::collections::BTreeMap;
+
+/// The prepared objects of one namespace, and the cluster-wide ones. ConfigMaps and Secrets include their values.
+pub struct Context<'a> {
+    /// The namespace.
+    pub namespace: &'a str,
+    /// The unrestricted state. Diagnostics must not quote other namespaces from it.
+    pub state: &'a State,
+    objects: BTreeMap<&'a str, BTreeMap<&'a str, &'a Object>>,
+    /// The workloads and Services of other namespaces, which network policies may select.
+    pub foreign: Vec<&'a Object>,
+}
+
+impl<'a> Context<'a> {
+    /// Indexes the objects. Those of other namespaces become `foreign`.
+    pub fn new(namespace: &'a str, state: &'a State, objects: impl IntoIterator<Item = &'a Object>) -> Self {
+        let mut context = Self { namespace, state, objects: BTreeMap::new(), foreign: Vec::new() };
+        for object in objects {
+            if object.namespace().is_empty() || object.namespace() == namespace {
+                context.objects.entry(object.kind()).or_default().insert(object.name(), object);
+            } else {
+                context.foreign.push(object);
+            }
+        }
+        context
+    }
+
+    /// Looks up an object.
+    pub fn get(&self, kind: &str, name: &str) -> Option<&'a Object> {
+        self.objects.get(kind)?.get(name).copied()
+    }
+
+    /// The objects of a kind, by name.
+    pub fn of_kind(&self, kind: &str) -> Vec<&'a Object> {
+        self.objects.get(kind).map(|objects| objects.values().copied().collect()).unwrap_or_default()
+    }
+
+    /// All objects, by kind and name.
+    pub fn all(&self) -> impl Iterator<Item = &'a Object> {
+        self.objects.values().flat_map(|objects| objects.values().copied())
+    }
+}
+
+/// A workload, and the service that it becomes. Names in the service are local to the namespace.
+pub struct Workload<'a> {
+    /// The Deployment, Job or other workload.
+    pub object: &'a Object,
+    /// The `metadata` and `spec` of its pods.
+    pub template: Field<'a>,
+    /// The service, or the template of a cron job's runs.
+    pub service: DeclaredService,
+    /// The schedule, for a CronJob.
+    pub cron: Option<CronSpec>,
+    /// The policy of the HorizontalPodAutoscaler that targets it.
+    pub autoscale: Option<AutoscalePolicy>,
+}
+
+/// A secret, config or registry credential that an object needs.
+pub struct Content<'a> {
+    /// The object whose owner declares the content.
+    pub object: &'a Object,
+    /// The kind.
+    pub kind: ContentKind,
+    /// The name within the namespace.
+    pub name: String,
+    /// The labels.
+    pub labels: Labels,
+    /// The data.
+    pub bytes: Vec<u8>,
+}

@@ -1,0 +1,55 @@
+//! Translates the objects of a namespace into services and contents.
+
+mod context;
+mod names;
+pub mod namespace;
+pub mod network;
+mod placement;
+pub mod pod;
+mod scaling;
+#[cfg(test)]
+mod tests;
+mod workloads;
+
+pub use context::{Content, Context, Workload};
+pub use names::{TEMPLATE_HASH_LABEL, service_name, template_hash};
+
+use crate::diagnostic::Diagnostics;
+use crate::support::Support;
+use std::collections::BTreeMap;
+
+pub(crate) const FIELDS: &[&[Support]] =
+    &[pod::FIELDS, network::FIELDS, workloads::FIELDS, placement::FIELDS, scaling::FIELDS, namespace::FIELDS];
+
+/// What the objects of a namespace declare.
+pub struct Translation<'a> {
+    /// The services and cron jobs.
+    pub workloads: Vec<Workload<'a>>,
+    /// The secrets, configs and credentials.
+    pub contents: Vec<Content<'a>>,
+    /// What concerns the namespace's network as a whole.
+    pub network: network::NetworkPlan,
+}
+
+/// Translates all objects. The result for an object with an error or a missing reference must not be applied.
+pub fn translate<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> Translation<'a> {
+    let mut workloads: Vec<_> = context.all().filter_map(workloads::begin).collect();
+    let mut names = BTreeMap::new();
+    for workload in &mut workloads {
+        if let Some(other) = names.insert(workload.service.spec.name.clone(), workload.object) {
+            for (one, other) in [(workload.object, other), (other, workload.object)] {
+                diagnostics.error(
+                    &one.at("metadata.name"),
+                    format!("{} has the same name; rename one of them", other.key()),
+                );
+            }
+        }
+        pod::translate(context, workload, diagnostics);
+        workloads::finish(workload, diagnostics);
+        placement::translate(context, workload, diagnostics);
+    }
+    scaling::translate(context, &mut workloads, diagnostics);
+    let mut contents = pod::contents(context, diagnostics);
+    let network = network::translate(context, &mut workloads, &mut contents, diagnostics);
+    Translation { workloads, contents, network }
+}

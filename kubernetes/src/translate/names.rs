@@ -1,0 +1,26 @@
+//! The names and labels that link services and tasks to their workloads.
+
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+/// The label of a task's main container that identifies the pod template that it came from.
+pub const TEMPLATE_HASH_LABEL: &str = "rswarm.pod-template-hash";
+
+/// The name of a workload's service. It differs only if the workload's name has dots or more than 63 characters.
+pub fn service_name(workload: &str) -> String {
+    if workload.len() <= 63 && !workload.contains('.') {
+        return workload.to_owned();
+    }
+    let prefix: String = workload.replace('.', "-").chars().take(40).collect();
+    format!("{prefix}-{}", short_hash(workload))
+}
+
+/// Identifies a pod template. A Pod's own metadata does not count, so labeling a Pod does not restart it.
+pub fn template_hash(template: &Value) -> String {
+    let metadata = if template["kind"].is_null() { &template["metadata"] } else { &Value::Null };
+    short_hash(&format!("{}{}{}", metadata["labels"], metadata["annotations"], template["spec"]))
+}
+
+fn short_hash(text: &str) -> String {
+    Sha256::digest(text).iter().take(5).map(|byte| format!("{byte:02x}")).collect()
+}

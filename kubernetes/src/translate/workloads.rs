@@ -1,0 +1,205 @@
+//! How many pods a workload has, and how they are restarted and updated.
+
+use super::context::Workload;
+use super::names::{TEMPLATE_HASH_LABEL, service_name, template_hash};
+use crate::diagnostic::Diagnostics;
+use crate::json::Json;
+use crate::object::{Field, Object};
+use crate::quantity::number_or_percentage;
+use crate::support::{Support, applied, rejected, warned, whole};
+use rswarm_control::admission::field_names;
+use rswarm_control::model::{
+    ContainerSpec, CronJob, CronSpec, DeclaredService, FailureAction, Mode, Overlap, RestartCondition,
+    RestartPolicy, Schedule, ServiceSpec, SlotOrdering, UpdateConfig, UpdateOrder,
+};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) const FIELDS: &[Support] = &[
+    applied("PodTemplateSpec", "metadata spec"),
+    applied("PodSpec", "restartPolicy activeDeadlineSeconds"),
+    applied(
+        "DeploymentSpec",
+        "replicas selector template minReadySeconds progressDeadlineSeconds revisionHistoryLimit",
+    ),
+    whole("DeploymentSpec", "strategy"),
+    rejected(
+        "DeploymentSpec",
+        "paused",
+        "rswarm cannot hold back later changes; apply them together instead",
+    ),
+    applied("ReplicaSetSpec", "replicas selector template minReadySeconds"),
+    applied("ReplicationControllerSpec", "replicas selector template minReadySeconds"),
+    applied("DaemonSetSpec", "selector template minReadySeconds revisionHistoryLimit"),
+    whole("DaemonSetSpec", "updateStrategy"),
+    applied(
+        "StatefulSetSpec",
+        "replicas selector template serviceName podManagementPolicy volumeClaimTemplates",
+    ),
+    whole(
+        "StatefulSetSpec",
+        "updateStrategy ordinals minReadySeconds revisionHistoryLimit persistentVolumeClaimRetentionPolicy",
+    ),
+    applied("JobSpec", "template completions parallelism backoffLimit activeDeadlineSeconds completionMode"),
+    applied("JobSpec", "selector manualSelector podReplacementPolicy"),
+    warned("JobSpec", "ttlSecondsAfterFinished", "a finished Job stays until it is deleted"),
+    rejected("JobSpec", "suspend", "a Job starts at once; create it when it should run"),
+    applied("JobTemplateSpec", "metadata spec"),
+    applied("CronJobSpec", "schedule timeZone jobTemplate concurrencyPolicy startingDeadlineSeconds suspend"),
+    applied("CronJobSpec", "successfulJobsHistoryLimit failedJobsHistoryLimit"),
+];
+
+/// The first restart delay, which doubles while a container keeps failing.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// A workload with its mode, if the object is one.
+pub(super) fn begin(object: &Object) -> Option<Workload<'_>> {
+    let (template, spec) = (object.pod_template()?, object.at("spec"));
+    let replicas = spec["replicas"].integer();
+    let mut service =
+        ServiceSpec::new(service_name(object.name()), replicas.unwrap_or(1), ContainerSpec::new(""));
+    service.labels = template.at("metadata.labels").string_map();
+    if object.kind() == "DaemonSet" {
+        service.mode = Mode::Global;
+    } else if *template.at("spec.restartPolicy") != "Always" {
+        let job = job_spec(object);
+        let max_concurrent = job["parallelism"].integer().unwrap_or(1);
+        let completions = job["completions"].integer().unwrap_or(max_concurrent);
+        let deadlines = [job.at("activeDeadlineSeconds"), template.at("spec.activeDeadlineSeconds")];
+        let deadline = deadlines.iter().filter_map(seconds).min().unwrap_or_default();
+        service.mode = Mode::ReplicatedJob { completions, max_concurrent, deadline };
+    } else if object.kind() == "StatefulSet" {
+        let first_slot: u32 = spec.at("ordinals.start").integer().unwrap_or(0);
+        let partition = spec.at("updateStrategy.rollingUpdate.partition").integer().unwrap_or(0);
+        let parallel = spec["podManagementPolicy"] == "Parallel";
+        service.strategy.get_or_insert_default().ordering = Some(SlotOrdering {
+            first_slot,
+            parallel,
+            update_from_slot: first_slot.saturating_add(partition),
+        });
+    }
+    let is_declared = |field: &&str| *field != "replicas" || replicas.is_some() || service.mode.is_job();
+    let fields = field_names().filter(is_declared).map(str::to_owned).collect();
+    let service = DeclaredService { spec: service, fields, networks: Vec::new() };
+    Some(Workload { object, template, service, cron: None, autoscale: None })
+}
+
+/// Completes a workload whose containers have been translated.
+pub(super) fn finish(workload: &mut Workload<'_>, diagnostics: &mut Diagnostics) {
+    let Workload { object, template, service: DeclaredService { spec: service, .. }, cron, .. } = workload;
+    let task = Arc::make_mut(&mut service.task);
+    if let Some(main) = task.containers.first_mut() {
+        if object.kind() != "Pod" {
+            main.labels.extend(template.at("metadata.labels").string_map());
+        }
+        main.labels.insert(TEMPLATE_HASH_LABEL.to_owned(), template_hash(template));
+    }
+    task.restart = restart_policy(template);
+    if service.mode.is_job() {
+        check_job(&job_spec(object), diagnostics);
+    } else {
+        service.update = update_config(&object.at("spec"), service, diagnostics);
+        service.rollback = service.update.clone();
+        if let Some(deadline) = template.at("spec.activeDeadlineSeconds").present() {
+            diagnostics.error(&deadline, "only a pod that runs to completion can have a deadline");
+        }
+    }
+    if object.kind() == "CronJob" {
+        *cron = Some(cron_spec(&object.at("spec"), diagnostics));
+    }
+    for (_, policy) in object.at("spec.persistentVolumeClaimRetentionPolicy").map() {
+        if *policy == "Delete" {
+            diagnostics.warn(&policy, "volumes are kept; remove them with `rswarm volume rm`");
+        }
+    }
+}
+
+fn job_spec(object: &Object) -> Field<'_> {
+    object.at(if object.kind() == "CronJob" { "spec.jobTemplate.spec" } else { "spec" })
+}
+
+fn seconds(field: &Field<'_>) -> Option<Duration> {
+    field.as_u64().map(Duration::from_secs)
+}
+
+fn restart_policy(template: &Field<'_>) -> RestartPolicy {
+    let policy = template.at("spec.restartPolicy").text();
+    let retries = job_spec(template.object)["backoffLimit"].integer().unwrap_or(6);
+    let (condition, max_attempts) = match (template.object.kind(), policy) {
+        (_, "Always") => (RestartCondition::Any, None),
+        ("Pod", "OnFailure") => (RestartCondition::OnFailure, None),
+        ("Job" | "CronJob", _) if retries > 0 => (RestartCondition::OnFailure, Some(retries)),
+        _ => (RestartCondition::None, None),
+    };
+    let in_place = policy != "Never" && condition != RestartCondition::None;
+    RestartPolicy { condition, max_attempts, in_place, delay: RESTART_DELAY, window: Duration::ZERO }
+}
+
+fn check_job(job: &Field<'_>, diagnostics: &mut Diagnostics) {
+    if job["completionMode"] == "Indexed" {
+        diagnostics.error(
+            &job.at("completionMode"),
+            "rswarm does not support indexed Jobs; use one Job for each index",
+        );
+    }
+    if job["parallelism"] == 0 {
+        diagnostics.error(&job.at("parallelism"), "must be at least 1; create the Job when it should run");
+    }
+}
+
+fn update_config(spec: &Field<'_>, service: &ServiceSpec, diagnostics: &mut Diagnostics) -> UpdateConfig {
+    let strategy = spec.at("strategy").present().unwrap_or_else(|| spec.at("updateStrategy"));
+    if strategy["type"] == "OnDelete" {
+        diagnostics.warn(
+            &strategy,
+            "a changed template replaces the pods one at a time, without waiting for their deletion",
+        );
+    }
+    let replicas = service.mode.replicas().unwrap_or(1).max(1);
+    let amount = |name, rounds_up| {
+        number_or_percentage(&strategy["rollingUpdate"][name], replicas, rounds_up).unwrap_or(0)
+    };
+    let (order, parallelism) = match amount("maxSurge", true) {
+        _ if service.ordering().is_some() => (UpdateOrder::StopFirst, 1),
+        _ if strategy["type"] == "Recreate" => (UpdateOrder::StopFirst, 0),
+        surge if surge > 0 && !service.task.is_on_host() => (UpdateOrder::StartFirst, surge),
+        _ => (UpdateOrder::StopFirst, amount("maxUnavailable", false).max(1)),
+    };
+    UpdateConfig {
+        order,
+        parallelism,
+        // As in Kubernetes, readiness alone paces an update, and a pod that recovers lets it continue.
+        monitor: Duration::ZERO,
+        failure_action: FailureAction::Pause,
+        max_failure_permille: 1000,
+        healthy_time: seconds(&spec.at("minReadySeconds")).unwrap_or_default(),
+        progress_deadline: seconds(&spec.at("progressDeadlineSeconds")).unwrap_or_default(),
+        ..UpdateConfig::default()
+    }
+}
+
+fn cron_spec(spec: &Field<'_>, diagnostics: &mut Diagnostics) -> CronSpec {
+    let mut limit = |name: &str| {
+        let (count, max) = (spec[name].integer().unwrap_or(0_u32), CronJob::HISTORY_MAX as u32);
+        if count > max {
+            diagnostics.warn(&spec.at(name), format!("at most {max} runs are kept"));
+        }
+        count.min(max)
+    };
+    let defaults = CronSpec::default();
+    CronSpec {
+        schedule: Schedule {
+            expressions: vec![spec["schedule"].text().into()],
+            timezone: spec["timeZone"].text().into(),
+        },
+        overlap: match spec["concurrencyPolicy"].text() {
+            "Forbid" => Overlap::Skip,
+            "Replace" => Overlap::Replace,
+            _ => Overlap::Allow,
+        },
+        catch_up: seconds(&spec.at("startingDeadlineSeconds")).unwrap_or(defaults.catch_up),
+        keep_successful: limit("successfulJobsHistoryLimit"),
+        keep_failed: limit("failedJobsHistoryLimit"),
+        ..defaults
+    }
+}
