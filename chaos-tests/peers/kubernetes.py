@@ -32,6 +32,14 @@ fi
 """
 
 
+def deployment(name: str, replicas: int) -> dict[str, object]:
+    labels = {"app": name}
+    container = {"name": "idle", "image": TASK_IMAGE, "imagePullPolicy": "Never"}
+    return {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": {
+        "replicas": replicas, "selector": {"matchLabels": labels},
+        "template": {"metadata": {"labels": labels}, "spec": {"containers": [container]}}}}
+
+
 class Kubernetes(Cluster):
     KINDS = {"etcd --name": "manager", "kube-apiserver ": "manager", "kube-controller-manager ": "manager",
              "kube-scheduler ": "manager", "kubelet ": "worker", "containerd --config": "worker",
@@ -167,12 +175,10 @@ runtime_type = "io.containerd.runc.v2"
             "data": {"number": str(number)}}, timeout=20)
 
     def deploy(self, service, count):
-        labels = {"app": service}
-        container = {"name": "idle", "image": TASK_IMAGE, "imagePullPolicy": "Never"}
-        self.api("POST", DEPLOYMENTS, {
-            "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": service}, "spec": {
-                "replicas": count, "selector": {"matchLabels": labels},
-                "template": {"metadata": {"labels": labels}, "spec": {"containers": [container]}}}})
+        self.api("POST", DEPLOYMENTS, deployment(service, count))
+
+    def client_config(self) -> str:
+        return self.kubeconfig(self.managers[0], self.managers[0])
 
     def running(self, service, lost=None):
         """The number of tasks that run, without those of a lost node."""

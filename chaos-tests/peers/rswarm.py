@@ -6,7 +6,7 @@ import os
 import signal
 import subprocess
 
-from nodes import IMAGE, MANAGERS, PATH, sh, until
+from nodes import IMAGE, MANAGERS, PATH, TOP, sh, until
 
 PROGRAM, LAB = os.environ.get("RSWARM", "rswarm"), "peers"
 
@@ -25,14 +25,14 @@ class Rswarm:
 
     KINDS = {"rswarm daemon ": "daemon", "/proc/self/fd/": "task"}
 
-    def __init__(self):
+    def __init__(self, nodes=4, managers=MANAGERS):
         try:
-            sh(PROGRAM, "lab", "up", "--name", LAB, "--nodes", "4", "--managers", str(MANAGERS))
+            sh(PROGRAM, "lab", "up", "--name", LAB, "--nodes", str(nodes), "--managers", str(managers))
         except SystemExit:  # It was interrupted. After an error the lab may be somebody else's.
             self.down()
             raise
-        self.nodes = [Node(f"n{number}") for number in range(1, 5)]
-        self.managers = self.nodes[:MANAGERS]
+        self.nodes = [Node(f"n{number}") for number in range(1, nodes + 1)]
+        self.managers = self.nodes[:managers]
 
     def repair(self):
         """Starts what is missing, and waits until the cluster is whole."""
@@ -72,6 +72,13 @@ class Rswarm:
 
     def list(self, *words, **more):
         return [json.loads(line) for line in self.ask(*words, "--format", "json", **more).splitlines()]
+
+    def client_config(self) -> str:
+        """Opens the Kubernetes API, and returns the path of a kubeconfig."""
+        self.ask("update", "--api-addr", ":2378")
+        with open(f"{TOP}/kubeconfig", "w") as file:
+            file.write(self.ask("kubeconfig", "--role", "admin"))
+        return file.name
 
     def scheduler(self):
         leader = next(node["Hostname"] for node in self.list("node", "ls") if node["ManagerStatus"] == "Leader")

@@ -7,8 +7,8 @@ import threading
 import time
 
 import rswarm
-from kubernetes import Kubernetes
-from nodes import processes, until
+from kubernetes import Kubernetes, deployment
+from nodes import TOP, processes, sh, until
 from nomad import Nomad
 from rswarm import Rswarm
 from swarm import Swarm
@@ -30,6 +30,18 @@ def deploy(cluster):
     cluster.deploy("deploy", REPLICAS)
     until(lambda: cluster.running("deploy") >= REPLICAS, 120, "20 tasks", every=0.01)
     report("20 replicas, until all run", "s", time.monotonic() - began)
+
+
+def kubectl(cluster: Kubernetes | Rswarm) -> None:
+    client = ["kubectl", "--kubeconfig", cluster.client_config(), "--cache-dir", f"{TOP}/run/kubectl"]
+    with open(f"{TOP}/deployment.json", "w") as file:
+        json.dump(deployment("applied", REPLICAS), file)
+    until(lambda: sh(*client, "apply", "--dry-run=client", "-f", file.name), 30, "the API")  # Fills kubectl's cache.
+    began = time.monotonic()
+    sh(*client, "apply", "-f", file.name)
+    sh(*client, "rollout", "status", "--timeout=120s", "deployment/applied")
+    report("20 replicas, from kubectl apply to rollout status", "s", time.monotonic() - began)
+    sh(*client, "delete", "-f", file.name)
 
 
 def idle(cluster):
