@@ -34,6 +34,7 @@ use rswarm_proto::v1::control_client::ControlClient;
 use rswarm_proto::v1::cron_jobs_client::CronJobsClient;
 use rswarm_proto::v1::event_log_client::EventLogClient;
 use rswarm_proto::v1::insight_client::InsightClient;
+use rswarm_proto::v1::kubernetes_client::KubernetesClient;
 use rswarm_proto::v1::local_client::LocalClient;
 use rswarm_proto::v1::login_client::LoginClient;
 use rswarm_proto::v1::manager_lock_client::ManagerLockClient;
@@ -71,6 +72,8 @@ pub struct Client {
     pub autolock: AutolockClient<RetryingChannel>,
     /// Autoscaling of services.
     pub autoscaling: AutoscalingClient<RetryingChannel>,
+    /// Kubernetes objects.
+    pub kubernetes: KubernetesClient<RetryingChannel>,
     /// Unlocking this manager.
     pub manager_lock: ManagerLockClient<Connection>,
     /// Logins of users.
@@ -146,6 +149,7 @@ fn build_clients(channel: Connection, ages: Option<SharedResponseAge>, may_be_ma
         audit: AuditClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         manager_lock: ManagerLockClient::new(channel.clone()),
         autoscaling: AutoscalingClient::new(retrying.clone()),
+        kubernetes: KubernetesClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         autolock: AutolockClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         login: LoginClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),
         namespaces: NamespacesClient::new(retrying.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX),

@@ -30,6 +30,7 @@ const RETRIED_SERVICES: &[&str] = &[
     "/rswarm.v1.Autoscaling/",
     "/rswarm.v1.Accounts/",
     "/rswarm.v1.Namespaces/",
+    "/rswarm.v1.Kubernetes/WriteObjects",
     "/rswarm.v1.NetworkShares/",
     "/rswarm.v1.Control/",
     "/rswarm.v1.Canaries/",

@@ -88,6 +88,9 @@ proptest! {
         prop_assert_eq!(&brief(&service, usize::MAX, false), &service);
         let (last, without_tasks) = (brief(&service, 1, false), brief(&service, 1, true));
         service.previous.drain(..service.previous.len().saturating_sub(1));
+        if let Some(autoscale) = &mut service.autoscale {
+            autoscale.decisions.drain(..autoscale.decisions.len().saturating_sub(1));
+        }
         prop_assert_eq!(&last, &service);
         service.previous.clear();
         service.spec.task = Arc::default();

@@ -30,6 +30,9 @@ impl ApplyPlan {
         if let Some(service) = response.service {
             wait::wait_for_update(cx, &mut client, &response.name, &service, &self.wait).await
         } else if let Some(set) = response.set {
+            for other in response.other_sets {
+                finish(cx, &mut client, other, &self.wait).await?;
+            }
             finish(cx, &mut client, set, &self.wait).await
         } else if let Some(content) = response.content {
             wait_for_updates(cx, &mut client, &content.services, &self.wait).await

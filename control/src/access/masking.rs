@@ -3,8 +3,8 @@
 use super::{Action, Caller};
 use crate::hidden::{Masking, REDACTED, VISIBLE_LABEL};
 use crate::model::{
-    ALL_NAMESPACES, BackupPolicy, BackupSpec, CronJob, IdentityKind, Release, Service, ServiceSpec, Task,
-    namespace_of,
+    ALL_NAMESPACES, BackupPolicy, BackupSpec, CronJob, GitSync, IdentityKind, Release, Service, ServiceSpec,
+    Task, namespace_of,
 };
 use crate::state::events::{Event, Subject};
 use crate::state::{Replacement, State};
@@ -44,6 +44,17 @@ pub(super) fn replacements(state: &State, caller: &Caller) -> Vec<Replacement> {
     all.extend(state.cron_jobs().filter_map(|it| Some(cron_job(it, masking(&it.name)?))));
     all.extend(state.releases().filter_map(|it| Some(release(it, masking(&it.set.owner)?))));
     all.extend(state.backup_policies().filter_map(|it| masking(&it.volume).map(|_| backup_policy(it))));
+    all.extend(state.syncs().map(|it| sync(it, masking(&it.name).is_some())));
+    for manifest in state.manifests() {
+        let namespace = if manifest.namespace.is_empty() { ALL_NAMESPACES } else { &manifest.namespace };
+        if !caller.can(Action::WriteContent, namespace) {
+            let mut manifest = crate::model::Manifest { is_readable: false, ..(**manifest).clone() };
+            if !caller.can(Action::ReadEnvironment, namespace) {
+                manifest.mask();
+            }
+            all.push(Replacement::Manifest(Arc::new(manifest)));
+        }
+    }
     let mut specs = BTreeMap::new();
     for task in state.tasks() {
         let masked = specs.entry((task.service, task.spec_version)).or_insert_with(|| {
@@ -82,8 +93,17 @@ fn cron_job(job: &CronJob, masking: Masking) -> Replacement {
 fn release(release: &Release, masking: Masking) -> Replacement {
     let mut release = release.clone();
     release.set.services.iter_mut().for_each(|service| masking.mask_service(&mut service.spec));
+    release.manifests.clear();
     release.set.backups.values_mut().for_each(mask_hooks);
     Replacement::Release(Arc::new(release))
+}
+
+/// After their first line, errors may quote the repository's files or the output of a build.
+fn sync(sync: &GitSync, is_masked: bool) -> Replacement {
+    let mut sync = sync.without_secrets();
+    let messages = sync.stacks.values_mut().map(|stack| &mut stack.message).chain(sync.rejected.values_mut());
+    messages.filter(|_| is_masked).for_each(|text| text.truncate(text.find('\n').unwrap_or(text.len())));
+    Replacement::Sync(Arc::new(sync))
 }
 
 /// Hooks may contain a password, and errors may quote their output.

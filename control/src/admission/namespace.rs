@@ -126,6 +126,8 @@ fn remove(state: &State, name: &str) -> Result<Vec<Change>, Rejection> {
     }
     check_empty(state, name, "still has")?;
     let mut changes = vec![namespaces::touch(state, name)];
+    let manifests = state.manifests_in(name).chain(state.manifest("", "Namespace", name));
+    changes.extend(manifests.map(|it| super::manifests::removal(it)));
     changes.extend(remove_namespace_networks(state, name)?);
     changes.extend(accounts::changes_for_removed_namespace(state, name));
     let stacks: BTreeSet<_> =
@@ -147,6 +149,7 @@ fn check_empty(state: &State, name: &str, verb: &str) -> Result<(), Rejection> {
     let stopping = state.tasks().filter(|it| state.service(it.service).is_none());
     let objects: BTreeSet<String> = (state.services().map(|it| ("service", &it.spec.name)))
         .chain(stopping.map(|it| ("stopping tasks of", &it.service_name)))
+        .chain(state.syncs().map(|it| ("sync", &it.name)))
         .chain(state.cron_jobs().map(|it| ("cron job", &it.name)))
         .chain(state.networks().filter(|it| !it.is_default()).map(|it| ("network", &it.name)))
         .chain(state.contents().map(|it| (it.kind.word(), &it.name)))

@@ -41,7 +41,11 @@ pub(super) fn qualify_spec(state: &State, spec: &mut ServiceSpec) -> Result<(), 
     spec.optional_dependencies = confine_services(namespace, &spec.optional_dependencies)?;
     // An allow list may name the clients on a shared network.
     for entry in &mut spec.endpoint.allow {
-        entry.from = resolve(namespace, &entry.from);
+        // Elsewhere, `default/web` keeps its prefix, or qualifying it again would name another service.
+        entry.from = match namespace {
+            DEFAULT_NAMESPACE => resolve(namespace, &entry.from),
+            _ => scoped(namespace, &entry.from),
+        };
     }
     let task = Arc::make_mut(&mut spec.task);
     for rule in &mut task.placement.affinities {

@@ -2,10 +2,8 @@
 //! through a [`Queue`] on the manager that serves them.
 
 mod queue;
-mod write;
 
 pub use queue::Queue;
-pub use write::record_write;
 
 use crate::access::{Action, Caller};
 use crate::model::{ALL_NAMESPACES, AuditRecord, Identity};

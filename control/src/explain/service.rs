@@ -64,6 +64,14 @@ impl Explainer<'_> {
         explanation.facts.extend(self.describe_replaced_tasks(replaced));
         explanation.waits = truncate_waits(self.service_waits(service));
         explanation.history = self.service_history(service);
+        let namespace = crate::model::namespace_of(&service.spec.name);
+        let mut manifests = self.state.manifests_in(namespace).filter(|it| !it.revisions.is_empty());
+        if let Some(manifest) =
+            manifests.find(|it| it.name == crate::model::local_name(service.workload_name()))
+        {
+            let notes = [&manifest.blocked].into_iter().chain(&manifest.warnings);
+            explanation.facts.extend(notes.filter(|it| !it.is_empty()).map(|it| ("Manifest", it.clone())));
+        }
         super::autoscale::add(service, &mut explanation);
         explanation
     }

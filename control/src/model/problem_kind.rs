@@ -35,6 +35,8 @@ named_enum! {
         RolledBack = "rolled-back",
         /// A canary is inconclusive, or waits for manual promotion.
         Canary = "canary",
+        /// The latest version of a Kubernetes object is not in effect.
+        Manifest = "manifest",
         /// A service cannot follow its autoscaling policy.
         Autoscale = "autoscale",
         /// A run of a cron job has failed, was missed or is blocked.

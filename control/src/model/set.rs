@@ -152,6 +152,8 @@ declare! {
         pub changes: BTreeMap<String, String> [level 7],
         /// The services in `set` that the deployment omitted. They do not affect the outcome.
         pub unnamed: BTreeSet<String> [level 7],
+        /// The stack's Kubernetes objects, which are copied from the state when the release is added.
+        pub manifests: Vec<super::Manifest> [level 7],
     }
 }
 
@@ -162,6 +164,7 @@ impl Release {
     /// The payloads that a rollback to this release needs.
     pub fn payload_ids(&self) -> impl Iterator<Item = PayloadId> {
         let of_services = self.set.services.iter().flat_map(|service| service.spec.task.payload_ids());
-        of_services.chain(self.set.contents.iter().map(|content| content.payload))
+        let of_manifests = self.manifests.iter().flat_map(|it| it.values.values().copied());
+        of_services.chain(of_manifests).chain(self.set.contents.iter().map(|content| content.payload))
     }
 }

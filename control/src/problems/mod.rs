@@ -9,6 +9,7 @@ mod backups;
 mod certificates;
 mod cron;
 mod hosts;
+mod manifests;
 mod namespaces;
 mod nodes;
 mod routes;
@@ -155,6 +156,7 @@ pub fn collect_problems(state: &State, now: Timestamp) -> Vec<Problem> {
     }));
     cron::summarize_runs(state, &mut found, now);
     found.extend(autoscale::autoscale_problems(state));
+    found.extend(manifests::manifest_problems(state, now));
     found.extend(namespaces::namespace_problems(state, None));
     found
 }

@@ -86,6 +86,7 @@ impl State {
             && self.payloads.ptr_eq(&other.payloads)
             && self.certificates.ptr_eq(&other.certificates)
             && self.releases.ptr_eq(&other.releases)
+            && self.manifests.ptr_eq(&other.manifests)
             && self.cron_jobs.ptr_eq(&other.cron_jobs)
             && self.services.ptr_eq(&other.services)
             && self.tasks.ptr_eq(&other.tasks)
@@ -144,6 +145,7 @@ impl State {
         }
         needed.extend(self.cron_jobs().flat_map(|job| job.job.task.payload_ids()));
         needed.extend(self.releases().flat_map(|release| release.payload_ids()));
+        needed.extend(self.manifests().flat_map(|it| it.values.values().copied()));
         needed.extend(self.pending_order_keys());
         // Consecutive tasks usually share one spec.
         let mut last = None;

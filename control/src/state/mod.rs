@@ -14,12 +14,14 @@ pub mod events;
 mod gateways;
 mod indexes;
 mod level;
+mod manifests;
 mod namespaces;
 mod releases;
 mod requests;
 mod response;
 mod snapshot;
 mod subset;
+mod syncs;
 mod tables;
 mod volumes;
 
@@ -324,6 +326,7 @@ impl State {
             && self.contents.ptr_eq(&other.contents)
             && self.certificates.ptr_eq(&other.certificates)
             && self.namespaces.ptr_eq(&other.namespaces)
+            && self.syncs.ptr_eq(&other.syncs)
             && self.cron_jobs.ptr_eq(&other.cron_jobs)
             && self.backup_policies.ptr_eq(&other.backup_policies)
             && self.cluster_volumes.ptr_eq(&other.cluster_volumes);

@@ -4,7 +4,7 @@
 use super::events::Event;
 use super::{Snapshot, State};
 use crate::ids::PayloadId;
-use crate::model::{BackupPolicy, Cluster, CronJob, Release, Service, Task, VolumeReport};
+use crate::model::{BackupPolicy, Cluster, CronJob, GitSync, Release, Service, Task, VolumeReport};
 use imbl::OrdMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,6 +17,8 @@ pub(crate) enum Replacement {
     CronJob(Arc<CronJob>),
     Release(Arc<Release>),
     BackupPolicy(Arc<BackupPolicy>),
+    Sync(Arc<GitSync>),
+    Manifest(Arc<crate::model::Manifest>),
     /// The event at this position.
     Event(usize, Arc<Event>),
 }
@@ -26,8 +28,18 @@ impl State {
     /// accounts and audit records are left out, because their visibility follows other rules.
     pub(crate) fn named_objects(&self, keeps: &dyn Fn(&str) -> bool) -> Snapshot {
         let (contents, hidden): (Vec<_>, Vec<_>) = self.contents().cloned().partition(|it| keeps(&it.name));
-        let hidden: BTreeSet<PayloadId> =
+        let mut hidden: BTreeSet<PayloadId> =
             hidden.iter().flat_map(|it| it.versions.values()).map(|version| version.payload).collect();
+        let manifests = self.manifests().filter(|it| match (it.namespace.as_str(), it.kind.as_str()) {
+            ("", "Namespace") => keeps(&crate::model::qualify(&it.name, &it.kind)),
+            ("", "StorageClass" | "IngressClass" | "PriorityClass") => true,
+            ("", _) => keeps(""),
+            (namespace, kind) => keeps(&crate::model::qualify(namespace, kind)),
+        });
+        let manifests = Vec::from_iter(manifests.cloned());
+        for payload in manifests.iter().flat_map(|it| it.values.values()) {
+            hidden.remove(payload);
+        }
         let services = self.tasks_by_service.values();
         let tasks = services.filter(|tasks| tasks.values().next().is_some_and(|it| keeps(&it.service_name)));
         let report = |report: &Arc<VolumeReport>| {
@@ -47,12 +59,14 @@ impl State {
             networks: self.networks().filter(|it| keeps(&it.name)).cloned().collect(),
             payloads: self.payloads().filter(|it| !hidden.contains(&it.id)).cloned().collect(),
             contents,
+            manifests,
             certificates: Vec::new(),
             releases: self.releases().filter(|it| keeps(&it.set.owner)).cloned().collect(),
             cluster_volumes: self.cluster_volumes().filter(|it| keeps(&it.name)).cloned().collect(),
             volume_reports: self.volume_reports().map(report).collect(),
             cron_jobs: self.cron_jobs().filter(|it| keeps(&it.name)).cloned().collect(),
             backup_policies: self.backup_policies().filter(|it| keeps(&it.volume)).cloned().collect(),
+            syncs: self.syncs().filter(|it| keeps(&it.name)).cloned().collect(),
             namespaces: Vec::new(),
             accounts: Vec::new(),
             audit_records: Vec::new(),
@@ -93,6 +107,8 @@ impl State {
             Replacement::CronJob(it) => drop(self.cron_jobs.insert(it.name.clone(), it)),
             Replacement::Release(it) => drop(self.releases.insert((it.set.owner.clone(), it.number), it)),
             Replacement::BackupPolicy(it) => drop(self.backup_policies.insert(it.volume.clone(), it)),
+            Replacement::Sync(it) => drop(self.syncs.insert(it.name.clone(), it)),
+            Replacement::Manifest(it) => self.put_manifest(it),
             Replacement::Event(position, event) => drop(self.events.set(position, event)),
         }
     }

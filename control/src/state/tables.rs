@@ -21,12 +21,16 @@ macro_rules! each_table {
             contents: ContentId => Content [record Content] [put put_content],
             /// The certificates that the cluster has ordered, by host.
             certificates: String => HostCertificate [record Certificate] [key host],
+            /// All syncs, by name. They precede the releases that they retain.
+            syncs: String => GitSync [record GitSync] [key name],
             /// The last releases of sets, by owner and number.
             releases: (String, u64) => Release [record Release] [put put_release],
             /// The volumes that have a record in the cluster, by name.
             cluster_volumes: String => Volume [record ClusterVolume] [key name],
             /// The copies of volumes that each node has reported.
             volume_reports: NodeId => VolumeReport [record VolumeReport] [key node],
+            /// All Kubernetes objects, by namespace, kind and name.
+            manifests: (String, String, String) => Manifest [record Manifest] [put put_manifest],
             /// All cron jobs, by name.
             cron_jobs: String => CronJob [record CronJob] [key name],
             /// The backup policies, by volume. The cluster's has the empty name.

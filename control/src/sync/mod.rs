@@ -17,8 +17,7 @@ pub use notices::{drift_warning, pause_notice};
 pub use pruning::{confirmation, removed_stacks};
 
 use crate::access::Caller;
-use crate::admission::{Rejection, Request, admit_as};
-use crate::audit;
+use crate::admission::{Rejection, Request, admit_as, record_write};
 use crate::model::{DeclaredSet, GitSync, SyncState};
 use crate::state::{Change, State};
 use crate::time::Timestamp;
@@ -113,7 +112,7 @@ fn admit(state: &State, sync: &GitSync, request: &Request, now: Timestamp) -> Re
     let caller = caller(sync);
     let (mut changes, _) = admit_as(state, &caller, None, request, now)?;
     changes.retain(|change| !matches!(change, Change::SetSync { .. }));
-    changes.extend(audit::record_write(state, &caller, request, &changes));
+    changes.extend(record_write(state, &caller, request, &changes));
     Ok(changes)
 }
 

@@ -3,6 +3,7 @@
 mod autoscale;
 mod caller;
 mod canaries;
+mod kubernetes;
 mod per_call;
 mod services;
 

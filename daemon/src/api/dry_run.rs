@@ -19,7 +19,7 @@ use std::sync::Arc;
 use tonic::Status;
 
 /// The format version of plan files.
-const PLAN_FORMAT: u32 = 1;
+pub(super) const PLAN_FORMAT: u32 = 1;
 
 impl Control {
     pub(super) async fn plan(
@@ -74,6 +74,9 @@ impl Control {
         let missing = || Status::invalid_argument("the plan is empty");
         let planned = DryRunOutcome::try_from(plan.outcome.ok_or_else(missing)?)
             .map_err(|error| Status::invalid_argument(format!("outcome.{error}")))?;
+        if let Some(What::WriteObjects(request)) = plan.request.as_ref().and_then(|it| it.what.as_ref()) {
+            return self.apply_planned_objects(request, &planned).await;
+        }
         let operation = self.to_admission_request(plan.request.ok_or_else(missing)?)?;
         authorize(&decision_inputs.state, self.caller(), &operation).map_err(rejected)?;
         check_payloads(&self.cluster()?.state(), &operation)?;
@@ -108,6 +111,7 @@ impl Control {
             }
             RequestResult::Done => match set {
                 Some(set) => {
+                    self.follow_stack_change(&before, &set.owner).await?;
                     response.set = Some(set::apply_set_response(&before, &state, commit, &set));
                     response.name = set.owner;
                 }
@@ -190,6 +194,7 @@ impl Control {
                 update.version = 0;
                 Ok(Vec::new())
             }
+            Some(What::WriteObjects(_)) => Err(Status::invalid_argument("use the dry run of WriteObjects")),
             // These requests refer to no objects by name.
             Some(What::Rebalance(_) | What::RemoveSet(_)) => Ok(Vec::new()),
             Some(What::UpdateNode(update)) => {
@@ -237,6 +242,7 @@ impl Control {
                 AdmissionRequest::RollbackSet { owner, to: Some(to).filter(|to| *to != 0) }
                     .with_abandon_data(abandon_data),
             )),
+            Some(What::WriteObjects(_)) => Err(Status::invalid_argument("use the dry run of WriteObjects")),
             Some(What::RemoveSet(pb::RemoveSetRequest { owner })) => {
                 Ok(AdmissionRequest::RemoveSet { owner })
             }

@@ -2,15 +2,16 @@
 
 mod views;
 
+use super::load::LoadMonitor;
 use crate::clock;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rswarm_control::access::Caller;
 use rswarm_control::admission::{self, Rejection, Request, RequestResult};
+use rswarm_control::level;
 use rswarm_control::state::{Change, Proposal, RequestId, State};
 use rswarm_control::time::Timestamp;
-use rswarm_control::{audit, level};
 use rswarm_proto::store;
 use rswarm_raft::{COMMAND_BYTES_MAX, DiskFull, Entry, Frozen, Log, ProposeError, StateMachine};
 use std::io::{self, Read, Write};
@@ -34,6 +35,7 @@ pub struct Cluster {
     view: StateView,
     id_allocation_lock: Arc<Mutex<()>>,
     object_locks: Arc<[Mutex<()>; OBJECT_LOCKS]>,
+    load: Arc<LoadMonitor>,
 }
 
 /// The state as applied on this manager, read-only.
@@ -160,7 +162,7 @@ impl Cluster {
     /// Combines a log with the view of its state machine.
     pub fn new(log: Arc<Log>, view: StateView) -> Self {
         let object_locks = Arc::new(std::array::from_fn(|_| Mutex::default()));
-        Self { log, view, id_allocation_lock: Arc::default(), object_locks }
+        Self { log, view, id_allocation_lock: Arc::default(), object_locks, load: Arc::default() }
     }
 
     /// A handle that reads only what a caller may see, and authorizes and audits its requests.
@@ -186,6 +188,11 @@ impl Cluster {
     /// same ID and all but one would conflict.
     pub async fn lock_id_allocation(&self) -> MutexGuard<'_, ()> {
         self.id_allocation_lock.lock().await
+    }
+
+    /// The load that nodes report to this manager while it leads.
+    pub fn load(&self) -> &LoadMonitor {
+        &self.load
     }
 
     /// The replicated log.
@@ -272,8 +279,9 @@ impl Cluster {
                         }
                     }
                 }
-                changes
-                    .extend(caller.and_then(|caller| audit::record_write(&state, caller, request, &changes)));
+                changes.extend(
+                    caller.and_then(|caller| admission::record_write(&state, caller, request, &changes)),
+                );
                 if let Some(index) = self.commit(changes, now).await? {
                     return Ok((response, index));
                 }

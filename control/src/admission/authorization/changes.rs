@@ -3,6 +3,7 @@
 use super::request::service_name;
 use super::specs;
 use crate::access::Action;
+use crate::admission::manifests;
 use crate::host_access::{Guard, check_volume_use};
 use crate::ids::{ContentId, NetworkId, ServiceId};
 use crate::model::{ALL_NAMESPACES, ServiceSpec, namespace_of};
@@ -36,6 +37,9 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
     };
     match change {
         Change::Once { .. } | Change::AddPayload(_) | Change::TouchNamespace { .. } => Ok(()),
+        Change::SetDesired { task, .. } if action == Action::SignalTask => {
+            state.task(*task).map_or(Ok(()), |task| named(&task.service_name))
+        }
         Change::CreateService(service) => {
             named(&service.spec.name)?;
             specs::deploy(guard, &mut service.spec, None)
@@ -91,6 +95,10 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
         | Change::SetVolume { name, .. }
         | Change::SetOutcome { owner: name, .. }
         | Change::DropReleases { owner: name } => named(name),
+        Change::PutManifest(manifest) => manifests::authorize(state, caller, manifest),
+        Change::RemoveManifest { namespace, kind, name, .. } => {
+            state.manifest(namespace, kind, name).map_or(Ok(()), |it| manifests::authorize(state, caller, it))
+        }
         Change::AddRelease(release) => named(&release.set.owner),
         Change::SetBackupPolicy { volume, .. } if volume.is_empty() => {
             caller.require(Action::BackUpCluster, ALL_NAMESPACES)

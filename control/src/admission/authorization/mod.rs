@@ -21,6 +21,9 @@ pub fn admit_as(
     request: &Request,
     now: Timestamp,
 ) -> AdmissionResult {
+    if let Request::Batch(steps) = request {
+        return super::batch::admit(state, caller, id, steps, now);
+    }
     let action = request::authorize(state, caller, request)?;
     if !caller.is_cluster_admin() {
         if let Request::AddPayload(bytes) = operation(request) {
@@ -30,7 +33,9 @@ pub fn admit_as(
     }
     let verified = author::verified(caller);
     let request = match request {
-        Request::By { request, .. } if verified.is_some() => request.as_ref(),
+        Request::By { request, .. } if verified.is_some() && !matches!(**request, Request::Batch(_)) => {
+            request.as_ref()
+        }
         _ => request,
     };
     let (mut changes, response) = admit_once(state, id, request, now)

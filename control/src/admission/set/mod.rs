@@ -27,9 +27,9 @@ pub use result::{Done, ObjectOutcome, object_outcomes};
 pub use scheduled::check_older_client;
 pub use warnings::set_warnings;
 
-use super::{AdmissionResult, DataPolicy, Rejection, RequestResult, validate};
+use super::{AdmissionResult, DataPolicy, Rejection, RequestResult, manifests, validate};
 use crate::ids::ServiceId;
-use crate::model::{DeclaredService, DeclaredSet, QualifiedName, local_name};
+use crate::model::{DeclaredService, DeclaredSet, Manifest, QualifiedName, local_name};
 use crate::spelling::sanitize_for_display;
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
@@ -81,11 +81,21 @@ pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> AdmissionRes
     support::check_stacks(state)?;
     let owner = QualifiedName::normalize(owner);
     let (owned, is_released) = (OwnedObjects::for_owner(state, owner), !state.releases_of(owner).is_empty());
+    if owned
+        .services
+        .iter()
+        .any(|it| it.declaration.as_ref().is_some_and(|it| it.origin == Manifest::API_ORIGIN))
+    {
+        return validate::invalid(format!(
+            "{owner} holds the workloads of the Kubernetes API; use `kubectl delete` or `helm uninstall`"
+        ));
+    }
     if owned.is_empty() && !is_released {
         return Err(Rejection::NotFound(format!("nothing is deployed under the name {owner}")));
     }
     let set = DeclaredSet { owner: owner.to_owned(), prune: true, ..DeclaredSet::default() };
     let (mut changes, _) = plan_changes(state, &set, &owned, now)?;
+    changes.extend(manifests::restore(state, owner, &[])?);
     if is_released {
         changes.push(Change::DropReleases { owner: owner.to_owned() });
     }
@@ -115,7 +125,15 @@ fn plan_release(
     changes.extend(super::pending::cancel_dependents(&after, changed, |it| {
         !named.contains(it.spec.name.as_str())
     }));
-    if changes.iter().any(|change| !compose::is_adoption_only(state, change)) {
+    if rollback_to.is_some() {
+        changes.extend(manifests::restore(
+            state,
+            &set.owner,
+            &find_release(state, &set.owner, rollback_to)?.manifests,
+        )?);
+    }
+    let is_change = changes.iter().any(|change| !compose::is_adoption_only(state, change));
+    if set.origin != Manifest::API_ORIGIN && (is_change || manifests::are_unreleased(state, set)) {
         let record = release::record(state, &after, set, rollback_to, now);
         changes.push(Change::AddRelease(Box::new(record)));
     }

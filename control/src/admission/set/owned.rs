@@ -91,10 +91,12 @@ impl OwnedObjects {
 
     /// Keeps only the objects that an apply set has declared.
     pub(super) fn only_declared(mut self) -> Self {
-        self.services.retain(|service| service.declaration.is_some());
-        self.cron_jobs.retain(|cron| cron.declaration.is_some());
+        // A stack may have the name that owns the objects of the Kubernetes API.
+        let is_own = |it: &Declaration| it.origin != crate::model::Manifest::API_ORIGIN;
+        self.services.retain(|service| service.declaration.as_ref().is_some_and(is_own));
+        self.cron_jobs.retain(|cron| cron.declaration.as_ref().is_some_and(is_own));
         self.networks.retain(|network| network.declaration.is_some());
-        self.contents.retain(|content| content.declaration.is_some());
+        self.contents.retain(|content| content.declaration.as_ref().is_some_and(is_own));
         self
     }
 

@@ -90,7 +90,19 @@ pub(super) fn record(
         false => Default::default(),
     };
     let (author, reason) = (String::new(), String::new());
-    Release { number, at: now, author, rollback_to, set, index: 0, outcome, reason, changes, unnamed }
+    Release {
+        number,
+        at: now,
+        author,
+        rollback_to,
+        set,
+        index: 0,
+        outcome,
+        reason,
+        changes,
+        unnamed,
+        manifests: Vec::new(),
+    }
 }
 
 /// Adds objects from the last release that `set` omits but did not prune. Otherwise a rollback to this release would

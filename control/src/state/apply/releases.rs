@@ -13,7 +13,14 @@ impl Transaction {
             return stale_error(format!("another release of {owner} was created concurrently"));
         }
         let index = if release.outcome.is_none() { 0 } else { self.index };
-        self.state.put_release(Arc::new(Release { at: self.proposed_at, index, ..release.clone() }));
+        let mut manifests = Vec::from_iter(self.state.manifests_of(owner).map(|it| (**it).clone()));
+        manifests.iter_mut().for_each(|it| it.truncate_history(0));
+        self.state.put_release(Arc::new(Release {
+            at: self.proposed_at,
+            index,
+            manifests,
+            ..release.clone()
+        }));
         Ok(())
     }
 

@@ -33,6 +33,7 @@ impl Control {
             .add_service(self.per_call(pb::login_server::LoginServer::new))
             .add_service(self.per_call(pb::namespaces_server::NamespacesServer::new))
             .add_service(self.per_call(pb::autoscaling_server::AutoscalingServer::new))
+            .add_service(self.per_call(pb::kubernetes_server::KubernetesServer::new))
             .add_service(self.per_call(pb::network_shares_server::NetworkSharesServer::new))
             .add_service(self.per_call(pb::syncs_server::SyncsServer::new))
             .add_service(self.per_call(pb::tasks_server::TasksServer::new))

@@ -1,0 +1,245 @@
+//! Describes the requests that change the state. A description has names, but no values that may be secret.
+
+use crate::access::Caller;
+use crate::admission::{BackupAction, CronAction, NodeUpdate, Request, VolumeAction};
+use crate::autolock::AutolockAction;
+use crate::lookup::{find_content, find_network, find_node, find_service};
+use crate::model::{
+    AuditRecord, ContentKind, DEFAULT_NAMESPACE, IdentityKind, ServiceSpec, Settings, namespace_of, qualify,
+};
+use crate::state::{Change, State};
+
+/// The change that records a request, which admission has turned into `changes`.
+pub fn record_write(state: &State, caller: &Caller, request: &Request, changes: &[Change]) -> Option<Change> {
+    if changes.is_empty() || state.feature_level() < crate::audit::LEVEL {
+        return None;
+    }
+    let record = Describer { state, caller, changes }.describe(request)?;
+    Some(Change::Audit(Box::new(record.sanitized())))
+}
+
+struct Describer<'a> {
+    state: &'a State,
+    caller: &'a Caller,
+    changes: &'a [Change],
+}
+
+impl Describer<'_> {
+    /// `None` for the steps that the cluster takes by itself, and for the upload that precedes a new secret.
+    fn describe(&self, request: &Request) -> Option<AuditRecord> {
+        Some(match request {
+            Request::By { author, request } if self.caller.identity.kind == IdentityKind::Socket => {
+                AuditRecord { claimed_name: author.clone(), ..self.describe(request)? }
+            }
+            Request::By { request, .. } | Request::WithData { request, .. } => self.describe(request)?,
+            Request::CreateService { spec, .. } => {
+                let created = self.changes.iter().find_map(|change| match change {
+                    Change::CreateService(service) => Some(&service.spec),
+                    _ => None,
+                });
+                self.object("service.create", &created.unwrap_or(spec).name, image(spec))
+            }
+            Request::UpdateService { service, .. } => self.service("service.update", service, self.update()),
+            Request::SetAutoscale { service, policy, .. } => {
+                let range = policy.as_ref().map(|it| format!("min={} max={}", it.min, it.max));
+                self.service("service.autoscale", service, range.unwrap_or_else(|| "disabled".into()))
+            }
+            Request::ScaleService { service, replicas } => {
+                self.service("service.scale", service, format!("replicas={replicas}"))
+            }
+            Request::RollbackService { service, .. } => {
+                self.service("service.rollback", service, self.update())
+            }
+            Request::PromoteCanary { service } => self.service("service.promote", service, ""),
+            Request::PauseUpdate { service, pause: true } => self.service("service.pause", service, ""),
+            Request::PauseUpdate { service, pause: false } => self.service("service.resume", service, ""),
+            Request::RemoveService { service } | Request::RemoveServiceWithin { service, .. } => {
+                self.service("service.remove", service, "")
+            }
+            Request::EvictTask { service, task, .. } => self.service("task.evict", service, task.to_string()),
+            Request::Rebalance { services } => match &services[..] {
+                [service] => self.service("service.rebalance", service, ""),
+                _ => self.cluster("service.rebalance", &services.join(","), ""),
+            },
+            // Its steps have their own records.
+            Request::Batch(_) => return None,
+            Request::WriteManifests { namespace, put, remove } => {
+                let names = join(put.iter().chain(remove).map(|it| Some(format!("{}/{}", it.kind, it.name))));
+                let action = if remove.is_empty() { "manifest.write" } else { "manifest.remove" };
+                AuditRecord { namespace: namespace.clone(), ..self.cluster(action, "", names) }
+            }
+            Request::ApplySet(set) => self.object("stack.deploy", &set.owner, self.release()),
+            Request::RollbackSet { owner, .. } => self.object("stack.rollback", owner, self.release()),
+            Request::RemoveSet { owner } => self.object("stack.remove", owner, ""),
+            Request::ChangeVolume { name, action } => self.object(volume_action(action), name, ""),
+            Request::ChangeBackup { volume, action, .. } if volume.is_empty() => {
+                self.cluster(backup_action(action)?, "", "")
+            }
+            Request::ChangeBackup { volume, action, .. } => self.object(backup_action(action)?, volume, ""),
+            Request::ChangeCronJob { name, action, .. } => self.object(cron_action(action), name, ""),
+            Request::CreateNetwork(spec) => self.object("network.create", &spec.name, ""),
+            Request::UpdateNetwork { network, .. } | Request::ReplaceDefaultNetwork { network, .. } => {
+                self.network("network.update", network, "")
+            }
+            Request::ShareNetwork { network, namespace, action } => {
+                self.network(&format!("network.{action}"), network, &format!("namespace={namespace}"))
+            }
+            Request::RemoveNetwork { network } => self.network("network.remove", network, ""),
+            Request::CreateContent(spec) => {
+                self.object(&format!("{}.create", spec.kind.word()), &spec.name, "")
+            }
+            Request::UpdateContent { kind, content, .. } => self.content(*kind, "update", content),
+            Request::RemoveContent { kind, content } => self.content(*kind, "remove", content),
+            Request::UpdateNode(update) => self.node("node.update", &update.node, node_update(update)),
+            Request::RemoveNode { node, .. } => self.node("node.remove", node, ""),
+            Request::Leave { node, .. } => self.node("node.leave", &node.to_string(), ""),
+            Request::RotateToken { role, .. } => self.cluster("join-token.rotate", &lowercase(role), ""),
+            Request::RotateRoot(_) => self.cluster("ca.rotate", "", ""),
+            Request::EndRotation => self.cluster("ca.finish-rotation", "", ""),
+            Request::RenewCertificates { hosts } => self.cluster("certificate.renew", &hosts.join(","), ""),
+            Request::UpdateSettings { settings, .. } => self.cluster(
+                "cluster.update",
+                "",
+                changed_settings(&self.state.cluster()?.settings, settings),
+            ),
+            Request::ChangeAutolock(AutolockAction::Enable(..)) => self.cluster("autolock.enable", "", ""),
+            Request::ChangeAutolock(AutolockAction::Rotate(..)) => self.cluster("autolock.rotate", "", ""),
+            Request::ChangeAutolock(AutolockAction::Disable) => self.cluster("autolock.disable", "", ""),
+            Request::ChangeAccounts(action) => {
+                let (action, namespace, object, detail) = action.describe();
+                AuditRecord { namespace, ..self.cluster(action, &object, detail) }
+            }
+            Request::ChangeSync { name, action } => {
+                let (action, detail) = action.describe();
+                self.object(action, name, detail)
+            }
+            Request::ChangeNamespace { name, action } => {
+                let (action, detail) = action.describe();
+                AuditRecord { namespace: name.clone(), ..self.cluster(action, name, detail) }
+            }
+            Request::AddPayload(_) | Request::Join(_) | Request::OpenSession(_) | Request::Reseat { .. } => {
+                return None;
+            }
+        })
+    }
+
+    fn cluster(&self, action: &str, object: &str, detail: impl Into<String>) -> AuditRecord {
+        AuditRecord { detail: detail.into(), ..AuditRecord::new(&self.caller.identity, action, "", object) }
+    }
+
+    fn object(&self, action: &str, name: &str, detail: impl Into<String>) -> AuditRecord {
+        let name = qualify(DEFAULT_NAMESPACE, name);
+        AuditRecord { namespace: namespace_of(&name).to_owned(), ..self.cluster(action, &name, detail) }
+    }
+
+    fn service(&self, action: &str, text: &str, detail: impl Into<String>) -> AuditRecord {
+        self.object(action, find_service(self.state, text).as_ref().map_or(text, |it| &it.spec.name), detail)
+    }
+
+    fn network(&self, action: &str, text: &str, detail: &str) -> AuditRecord {
+        self.object(action, find_network(self.state, text).as_ref().map_or(text, |it| &it.name), detail)
+    }
+
+    fn content(&self, kind: ContentKind, verb: &str, text: &str) -> AuditRecord {
+        let content = find_content(self.state, kind, text);
+        self.object(&format!("{}.{verb}", kind.word()), content.as_ref().map_or(text, |it| &it.name), "")
+    }
+
+    fn node(&self, action: &str, text: &str, detail: impl Into<String>) -> AuditRecord {
+        self.cluster(action, find_node(self.state, text).as_ref().map_or(text, |it| &it.hostname), detail)
+    }
+
+    /// The main differences of an updated service. Its history has the rest.
+    fn update(&self) -> String {
+        let described = self.changes.iter().find_map(|change| {
+            let Change::UpdateService { service, spec, .. } = change else { return None };
+            let before = &self.state.service(*service)?.spec;
+            let replicas = spec.mode.replicas().filter(|_| spec.mode != before.mode);
+            Some(join([
+                (image(spec) != image(before)).then(|| image(spec)),
+                replicas.map(|replicas| format!("replicas={replicas}")),
+                (spec.task.force != before.task.force).then(|| "restart".into()),
+            ]))
+        });
+        described.unwrap_or_default()
+    }
+
+    fn release(&self) -> String {
+        join(self.changes.iter().map(|change| match change {
+            Change::AddRelease(release) => Some(format!("release={}", release.number)),
+            _ => None,
+        }))
+    }
+}
+
+fn join(parts: impl IntoIterator<Item = Option<String>>) -> String {
+    Vec::from_iter(parts.into_iter().flatten()).join(" ")
+}
+
+fn lowercase(value: &dyn std::fmt::Debug) -> String {
+    format!("{value:?}").to_lowercase()
+}
+
+fn image(spec: &ServiceSpec) -> String {
+    join(spec.task.containers.iter().map(|container| Some(format!("image={}", container.image))))
+}
+
+fn node_update(update: &NodeUpdate) -> String {
+    join([
+        update.role.map(|role| format!("role={}", lowercase(&role))),
+        update.availability.map(|it| format!("availability={}", lowercase(&it))),
+        (update.labels_add.len() + update.labels_rm.len() > 0).then(|| "labels".into()),
+        (update.taints_add.len() + update.taints_rm.len() > 0).then(|| "taints".into()),
+    ])
+}
+
+fn changed_settings(old: &Settings, new: &Settings) -> String {
+    let parts = [
+        ("task-history-limit", old.task_history_limit != new.task_history_limit),
+        ("address-pools", old.address_pools != new.address_pools),
+        ("placement", (old.placement, old.rebalance_since) != (new.placement, new.rebalance_since)),
+        ("http", (old.http_labels, &old.http, &old.gateways) != (new.http_labels, &new.http, &new.gateways)),
+        ("acme", old.acme != new.acme),
+        ("access", old.access != new.access),
+        ("policy", old.policy != new.policy),
+    ];
+    join(parts.map(|(name, differs)| differs.then(|| name.into())))
+}
+
+fn volume_action(action: &VolumeAction) -> &'static str {
+    match action {
+        VolumeAction::Move { .. } => "volume.move",
+        VolumeAction::CancelMove => "volume.cancel-move",
+        VolumeAction::Adopt { .. } => "volume.adopt",
+        VolumeAction::Reset => "volume.reset",
+        VolumeAction::Dismiss => "volume.dismiss",
+        VolumeAction::RemoveStale => "volume.remove-stale",
+    }
+}
+
+fn backup_action(action: &BackupAction) -> Option<&'static str> {
+    Some(match action {
+        BackupAction::Set(_) => "backup.set",
+        BackupAction::Remove => "backup.remove",
+        BackupAction::Suspend => "backup.suspend",
+        BackupAction::Resume => "backup.resume",
+        BackupAction::Run => "backup.run",
+        BackupAction::Cancel => "backup.cancel",
+        BackupAction::StopWriters { .. }
+        | BackupAction::Finish(_)
+        | BackupAction::RecordVerification(_)
+        | BackupAction::RecordDamage(_)
+        | BackupAction::RecordLoss(_) => return None,
+    })
+}
+
+fn cron_action(action: &CronAction) -> &'static str {
+    match action {
+        CronAction::Create { .. } => "cron.create",
+        CronAction::Update { .. } => "cron.update",
+        CronAction::Suspend => "cron.suspend",
+        CronAction::Resume => "cron.resume",
+        CronAction::Run => "cron.run",
+        CronAction::Remove => "cron.remove",
+    }
+}

@@ -1,0 +1,103 @@
+//! Several requests in one log entry. Each is authorized, admitted and audited on its own, against the state that the
+//! earlier ones leave.
+
+use super::{AdmissionResult, Rejection, Request, RequestResult, admit_as, audit};
+use crate::access::Caller;
+use crate::model::{AccessRole, Grant};
+use crate::state::{Change, RequestId, State, Transaction};
+use crate::time::Timestamp;
+
+/// A request in a batch.
+#[derive(Clone, Debug, PartialEq)]
+pub struct BatchStep {
+    /// The request.
+    pub request: Request,
+    /// If set, a cluster admin acts only as an editor of this namespace, because someone else wrote the request's specs.
+    pub as_editor_of: Option<String>,
+    /// Whether the batch succeeds without this step.
+    pub is_optional: bool,
+}
+
+impl From<Request> for BatchStep {
+    fn from(request: Request) -> Self {
+        Self { request, as_editor_of: None, is_optional: false }
+    }
+}
+
+impl BatchStep {
+    /// The permissions with which `caller` takes this step.
+    pub fn caller(&self, caller: &Caller) -> Caller {
+        let editor = self.as_editor_of.as_ref().filter(|_| caller.is_cluster_admin());
+        let grants =
+            editor.map_or_else(|| caller.grants().to_vec(), |it| vec![Grant::new(AccessRole::Editor, it)]);
+        Caller::new(caller.identity.clone(), grants)
+    }
+}
+
+/// The state after a batch, with the applied index unchanged.
+pub fn preview_batch(
+    state: &State,
+    caller: &Caller,
+    steps: &[BatchStep],
+    now: Timestamp,
+) -> Result<State, Rejection> {
+    run(state, caller, steps, now).map(|(_, after)| after)
+}
+
+pub(super) fn admit(
+    state: &State,
+    caller: &Caller,
+    id: Option<RequestId>,
+    steps: &[BatchStep],
+    now: Timestamp,
+) -> AdmissionResult {
+    let answer = RequestResult::Done;
+    if id.is_some_and(|id| state.stored_response(id).is_some()) {
+        return Ok((Vec::new(), answer));
+    }
+    let (mut changes, _) = run(state, caller, steps, now)?;
+    if let Some(request) = id.filter(|_| !changes.is_empty()) {
+        changes.insert(0, Change::Once { request, answer });
+    }
+    Ok((changes, answer))
+}
+
+/// A step may need what a later one creates or releases, so failed steps are retried after the others.
+fn run(
+    state: &State,
+    caller: &Caller,
+    steps: &[BatchStep],
+    now: Timestamp,
+) -> Result<(Vec<Change>, State), Rejection> {
+    let index = state.applied_index() + 1;
+    let (mut transaction, mut all) = (Transaction::new(state.clone(), index, now), Vec::new());
+    let mut steps = Vec::from_iter(steps);
+    loop {
+        let mut failed = Vec::new();
+        for &step in &steps {
+            let mut changes =
+                match admit_as(&transaction.state, &step.caller(caller), None, &step.request, now) {
+                    Ok((changes, _)) => changes,
+                    Err(error)
+                        if step.is_optional
+                            || matches!(error, Rejection::NotFound(_) | Rejection::FailedPrecondition(_)) =>
+                    {
+                        failed.push((step, error));
+                        continue;
+                    }
+                    Err(error) => return Err(error),
+                };
+            changes.extend(audit::record_write(&transaction.state, caller, &step.request, &changes));
+            for change in changes {
+                transaction.apply(&change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
+                // The entry may get a later index than the one assumed here.
+                all.push(change.with_expected_version(index, Change::THIS_ENTRY).unwrap_or(change));
+            }
+        }
+        if failed.len() == steps.len() {
+            let required = failed.into_iter().find(|(step, _)| !step.is_optional);
+            return required.map_or(Ok((all, transaction.state)), |(_, error)| Err(error));
+        }
+        steps = failed.into_iter().map(|(step, _)| step).collect();
+    }
+}

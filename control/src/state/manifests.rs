@@ -1,0 +1,27 @@
+//! Queries about Kubernetes objects.
+
+use super::State;
+use crate::model::{Manifest, namespace_of};
+use std::sync::Arc;
+
+impl State {
+    /// Looks up a Kubernetes object. The namespace of a cluster-wide kind is empty.
+    pub fn manifest(&self, namespace: &str, kind: &str, name: &str) -> Option<&Arc<Manifest>> {
+        self.manifests.get(&(namespace.to_owned(), kind.to_owned(), name.to_owned()))
+    }
+
+    /// The objects of a namespace, by kind and name.
+    pub fn manifests_in<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Arc<Manifest>> {
+        let from = self.manifests.range((namespace.to_owned(), String::new(), String::new())..);
+        from.map(|(_, it)| it).take_while(move |it| it.namespace == namespace)
+    }
+
+    /// The objects of a stack, by kind and name.
+    pub fn manifests_of<'a>(&'a self, owner: &'a str) -> impl Iterator<Item = &'a Arc<Manifest>> {
+        self.manifests_in(namespace_of(owner)).filter(move |it| !owner.is_empty() && it.owner == owner)
+    }
+
+    pub(super) fn put_manifest(&mut self, it: Arc<Manifest>) {
+        self.manifests.insert((it.namespace.clone(), it.kind.clone(), it.name.clone()), it);
+    }
+}

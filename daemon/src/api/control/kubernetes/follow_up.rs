@@ -1,0 +1,105 @@
+//! The writes that follow from another call: deferred rollouts, saved plans, and changes of stacks and namespaces.
+
+use super::super::Control;
+use super::{wire, write::Mode};
+use prost::Message as _;
+use rswarm_control::admission::Request;
+use rswarm_control::dry_run::DryRunOutcome;
+use rswarm_control::model::namespace_of;
+use rswarm_control::namespaces::NamespaceAction;
+use rswarm_control::state::State;
+use rswarm_kubernetes::write::Write;
+use rswarm_proto::v1 as pb;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Code, Status};
+
+/// How long changed values wait for further writes.
+const DEFERRAL: Duration = Duration::from_secs(2);
+/// How long the deletion of a namespace waits for its tasks, whose default grace period is 30 s.
+const STOP_TIMEOUT: Duration = Duration::from_secs(40);
+
+impl Control {
+    /// If this fails, the objects stay marked: `status` reports them, and the namespace's next write tries again.
+    pub(super) fn deploy_later(&self, namespace: &str, author: &str) {
+        let (control, write) =
+            (self.clone(), Write { namespace: namespace.into(), author: author.into(), ..Write::default() });
+        crate::background::spawn(async move {
+            tokio::time::sleep(DEFERRAL).await;
+            if let Err(error) = control.write_locally(write, Mode::Commit(None)).await {
+                tracing::warn!(error = error.message(), "cannot roll out changed ConfigMaps and Secrets");
+            }
+        });
+    }
+
+    /// Applies what a stack's rollback or removal means outside it: quotas, grants, isolation and other workloads.
+    pub(in crate::api) async fn follow_stack_change(
+        &self,
+        before: &Arc<State>,
+        owner: &str,
+    ) -> Result<(), Status> {
+        let after = self.unrestricted_state()?;
+        if before.manifests_of(owner).eq(after.manifests_of(owner)) {
+            return Ok(());
+        }
+        let write = Write {
+            namespace: namespace_of(owner).into(),
+            baseline: Some(before.clone()),
+            ..Write::default()
+        };
+        self.write_locally(write, Mode::Commit(None)).await.map(drop).map_err(|error| {
+            Status::failed_precondition(format!(
+                "stack {owner} has changed, but the rest of its namespace has not: {}",
+                error.message()
+            ))
+        })
+    }
+
+    pub(in crate::api) async fn apply_planned_objects(
+        &self,
+        request: &[u8],
+        planned: &DryRunOutcome,
+    ) -> Result<pb::ApplyPlanResponse, Status> {
+        let request = pb::WriteObjectsRequest::decode(request)
+            .map_err(|_| Status::invalid_argument("not a valid plan file"))?;
+        // A stack's Secrets are never readable, so a reference to a payload cannot reveal it.
+        let write = Write { is_saved: !request.stack.is_empty(), ..wire::parse(&request, self.caller())? };
+        let mut other_sets = self.write_locally(write, Mode::Planned(planned)).await?.sets;
+        Ok(pb::ApplyPlanResponse {
+            name: request.stack,
+            set: other_sets.pop(),
+            other_sets,
+            ..Default::default()
+        })
+    }
+
+    /// Removes a namespace once its deleted workloads have stopped. Returns a warning if something else keeps it.
+    pub(super) async fn remove_emptied_namespace(&self, name: &str) -> Result<Option<String>, Status> {
+        let cluster = self.cluster()?.unrestricted();
+        let is_stopping = |state: &State| {
+            state
+                .tasks()
+                .any(|it| namespace_of(&it.service_name) == name && state.service(it.service).is_none())
+        };
+        let mut watch = cluster.view().watch();
+        let stopped = async { while is_stopping(&cluster.state()) && watch.changed().await.is_ok() {} };
+        let _ = tokio::time::timeout(STOP_TIMEOUT, stopped).await;
+        match self
+            .admit(None, Request::ChangeNamespace { name: name.into(), action: NamespaceAction::Remove })
+            .await
+        {
+            Err(error) if error.code() == Code::FailedPrecondition => {
+                Ok(Some(format!("its Kubernetes objects are deleted, but {}", error.message())))
+            }
+            Err(error) if error.code() != Code::NotFound => Err(error),
+            _ => Ok(None),
+        }
+    }
+
+    async fn write_locally(&self, write: Write, mode: Mode<'_>) -> Result<pb::WriteObjectsResponse, Status> {
+        let response = self.write_manifests(write, &(self.local_node_id)(), mode).await?;
+        let Some(error) = response.diagnostics.iter().find(|it| it.is_error) else { return Ok(response) };
+        let pb::KubernetesKey { kind, name, .. } = error.key.clone().unwrap_or_default();
+        Err(Status::failed_precondition(format!("{kind}/{name}: {}: {}", error.path, error.message)))
+    }
+}

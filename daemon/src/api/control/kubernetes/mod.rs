@@ -1,0 +1,65 @@
+//! The gRPC service `Kubernetes`.
+
+mod follow_up;
+mod wire;
+mod write;
+
+use super::{Control, request_id};
+use crate::rpc::Reply;
+use rswarm_control::model::qualify;
+use rswarm_proto::{shared_view, v1 as pb};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tonic::{Request, Response, Status};
+
+/// The longest wait for a newer view.
+const POLL_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[tonic::async_trait]
+impl pb::kubernetes_server::Kubernetes for Control {
+    async fn get_view(&self, request: Request<pb::GetViewRequest>) -> Reply<pb::GetViewResponse> {
+        let (cluster, pb::GetViewRequest { after_index, secrets }) = (self.cluster()?, request.get_ref());
+        let view = if *after_index == 0 {
+            self.read_linearizable().await?
+        } else {
+            let _ = tokio::time::timeout(
+                POLL_TIMEOUT,
+                cluster.view().wait_for_index(after_index.saturating_add(1)),
+            )
+            .await;
+            cluster.state()
+        };
+        if let Some(key) = secrets {
+            let selects = |wanted: &str, name: &str| wanted.is_empty() || wanted == name;
+            let read = view.manifests().filter(|it| it.is_readable && it.version > *after_index);
+            let read =
+                read.filter(|it| selects(&key.namespace, &it.namespace) && selects(&key.name, &it.name));
+            for namespace in BTreeSet::from_iter(read.map(|it| &it.namespace)) {
+                let name = if key.name.is_empty() { "*" } else { &key.name };
+                self.audit_call("secret.read", &qualify(namespace, name), String::new());
+            }
+        }
+        if !shared_view::share(&request, self.caller(), &view) {
+            return Err(Status::failed_precondition("only a manager's own process can read its view"));
+        }
+        Ok(Response::new(pb::GetViewResponse {}))
+    }
+
+    async fn write_objects(
+        &self,
+        request: Request<pb::WriteObjectsRequest>,
+    ) -> Reply<pb::WriteObjectsResponse> {
+        let (id, origin_node) = (request_id(&request)?, self.origin_node(&request));
+        let request = request.into_inner();
+        let write = wire::parse(&request, self.caller())?;
+        let mode = if request.dry_run { write::Mode::DryRun(&request) } else { write::Mode::Commit(id) };
+        let mut response = self.write_manifests(write, &origin_node, mode).await?;
+        let keys = request.deletions.iter().filter_map(|it| it.key.as_ref());
+        if !request.dry_run && !response.diagnostics.iter().any(|it| it.is_error) {
+            for key in keys.filter(|it| it.kind == "Namespace") {
+                response.warnings.extend(self.remove_emptied_namespace(&key.name).await?);
+            }
+        }
+        Ok(Response::new(response))
+    }
+}

@@ -1,0 +1,96 @@
+//! Converts writes and their results to and from messages.
+
+use prost::Message as _;
+use rswarm_control::access::Caller;
+use rswarm_control::dry_run::DryRunOutcome;
+use rswarm_control::model::DEFAULT_NAMESPACE;
+use rswarm_control::state::State;
+use rswarm_kubernetes::FieldValidation;
+use rswarm_kubernetes::diagnostic::Severity;
+use rswarm_kubernetes::object::{Object, ObjectKey};
+use rswarm_kubernetes::write::{Plan, Write, stored_object};
+use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::planned_request::What;
+use rswarm_proto::v1::write_objects_response::{Diagnostic, Outcome};
+use tonic::Status;
+
+pub(super) fn parse(request: &pb::WriteObjectsRequest, caller: &Caller) -> Result<Write, Status> {
+    if request.stack.contains('/') {
+        return Err(Status::invalid_argument("the stack's name cannot contain `/`; use --namespace"));
+    }
+    let objects = request.objects.iter().map(|it| it.json.parse().map(|value| (Object(value), it.version)));
+    let deletions = request.deletions.iter().map(|it| {
+        let pb::KubernetesKey { namespace, kind, name } = it.key.clone().unwrap_or_default();
+        (ObjectKey { namespace, kind, name }, it.version)
+    });
+    let namespace = Some(request.namespace.as_str()).filter(|it| !it.is_empty()).or(caller.scope.as_deref());
+    Ok(Write {
+        objects: objects
+            .collect::<Result<_, _>>()
+            .map_err(|error| Status::invalid_argument(format!("objects: {error}")))?,
+        deletions: deletions.collect(),
+        namespace: namespace.unwrap_or(DEFAULT_NAMESPACE).into(),
+        stack: request.stack.clone(),
+        origin: request.origin.clone(),
+        author: request.author.clone(),
+        prune: request.prune,
+        keeps_secrets: request.keep_secrets,
+        abandons_data: request.abandon_data,
+        validation: match request.field_validation.as_str() {
+            "Warn" => FieldValidation::Warn,
+            "Ignore" => FieldValidation::Ignore,
+            _ => FieldValidation::Strict,
+        },
+        may_defer: request.stack.is_empty() && !request.dry_run,
+        ..Write::default()
+    })
+}
+
+/// The diagnostics of a plan, and its outcomes if it leads to a state.
+pub(super) fn response(write: &Write, plan: &Plan, after: Option<&State>) -> pb::WriteObjectsResponse {
+    let key = |ObjectKey { namespace, kind, name }| Some(pb::KubernetesKey { namespace, kind, name });
+    let diagnostics = plan.diagnostics.0.iter().cloned().map(|it| Diagnostic {
+        is_error: it.severity == Severity::Error,
+        key: key(it.object),
+        path: it.path,
+        message: it.message,
+    });
+    let outcomes = plan.outcomes.iter().filter_map(|(of, done)| {
+        let after = after?;
+        let manifest = after.manifest(&of.namespace, &of.kind, &of.name).filter(|_| write.stack.is_empty());
+        // Values are read only through `GetView`, which audits that.
+        let manifest =
+            manifest.map(|it| rswarm_control::model::Manifest { is_readable: false, ..(**it).clone() });
+        let json = manifest.map(|it| stored_object(after, &it).0.to_string()).unwrap_or_default();
+        Some(Outcome { key: key(of.clone()), change: done.map_or("absent", |it| it.word()).into(), json })
+    });
+    pb::WriteObjectsResponse {
+        diagnostics: diagnostics.collect(),
+        outcomes: outcomes.collect(),
+        ..Default::default()
+    }
+}
+
+/// The result of a dry run, with a plan that is valid while its objects keep their versions.
+pub(super) fn rehearsal(
+    state: &State,
+    mut request: pb::WriteObjectsRequest,
+    plan: &Plan,
+    outcome: &DryRunOutcome,
+) -> pb::Rehearsal {
+    let saved = plan.saved_objects.iter().map(|it| pb::KubernetesObject {
+        json: it.0.to_string(),
+        version: Some(state.manifest(it.namespace(), it.kind(), it.name()).map_or(0, |it| it.version)),
+    });
+    request.objects = saved.collect();
+    let (response, index) = (pb::Rehearsal::from(outcome), state.applied_index());
+    let plan = pb::Plan {
+        format: crate::api::dry_run::PLAN_FORMAT,
+        cluster: state.cluster().map(|it| it.id.to_string()).unwrap_or_default(),
+        index,
+        at_ms: crate::clock::cluster_time_after(state.cluster_time()).0,
+        request: Some(pb::PlannedRequest { what: Some(What::WriteObjects(request.encode_to_vec().into())) }),
+        outcome: Some(response.clone()),
+    };
+    pb::Rehearsal { index, plan: plan.encode_to_vec().into(), ..response }
+}

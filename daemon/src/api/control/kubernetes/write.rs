@@ -1,0 +1,196 @@
+//! Executes a write: plans it, uploads its values, resolves its images and commits it.
+
+use super::super::{Control, is_repeated, rejected};
+use super::wire;
+use crate::api::{set::apply_set_response, set_images::keep_existing_digests};
+use futures_util::future::BoxFuture;
+use rswarm_control::access::Caller;
+use rswarm_control::admission::{self, BatchStep, Rejection, Request, preview_batch};
+use rswarm_control::dry_run::{DryRunOutcome, simulate_as};
+use rswarm_control::model::{ContentKind, DeclaredSet, RedactedBytes};
+use rswarm_control::state::{RequestId, State};
+use rswarm_control::time::Timestamp;
+use rswarm_kubernetes::write::{Plan, Write, plan};
+use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::declared_set::ResolveImage;
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+use tokio::sync::Mutex;
+use tonic::Status;
+
+/// A translation reads all objects of its namespace, so writes to one namespace take turns.
+static NAMESPACE_LOCKS: [Mutex<()>; 256] = [const { Mutex::const_new(()) }; 256];
+/// A log entry with payloads ends once it has this many bytes.
+const UPLOAD_BYTES: usize = 1 << 20;
+/// A payload can expire between two attempts to plan.
+const ATTEMPTS_MAX: usize = 4;
+
+#[derive(Clone, Copy)]
+pub(super) enum Mode<'a> {
+    Commit(Option<RequestId>),
+    DryRun(&'a pb::WriteObjectsRequest),
+    /// Commit only if a dry run still has this outcome.
+    Planned(&'a DryRunOutcome),
+}
+
+impl Control {
+    pub(super) fn write_manifests<'a>(
+        &'a self,
+        mut write: Write,
+        origin_node: &'a str,
+        mode: Mode<'a>,
+    ) -> BoxFuture<'a, Result<pb::WriteObjectsResponse, Status>> {
+        Box::pin(async move {
+            write.authorize(self.caller()).map_err(rejected)?;
+            let state = self.cluster()?.unrestricted().read_linearizable().await?;
+            admission::has_level(&state, rswarm_control::level::NAMESPACES).map_err(rejected)?;
+            let stripe = |name| {
+                BuildHasherDefault::<DefaultHasher>::default().hash_one(name) as usize % NAMESPACE_LOCKS.len()
+            };
+            let stripes: BTreeSet<usize> =
+                write.namespaces(&state, self.caller()).into_iter().map(stripe).collect();
+            let mut guards = Vec::new();
+            for stripe in stripes {
+                guards.push(NAMESPACE_LOCKS[stripe].lock().await);
+            }
+            // Objects name their own namespaces.
+            let caller = Caller::new(self.caller.identity.clone(), self.caller.grants().to_vec());
+            let control = Self { caller: Arc::new(caller), ..self.clone() };
+            control.write_locked(write, origin_node, mode).await
+        })
+    }
+
+    async fn write_locked(
+        &self,
+        mut write: Write,
+        origin_node: &str,
+        mode: Mode<'_>,
+    ) -> Result<pb::WriteObjectsResponse, Status> {
+        let id = if let Mode::Commit(id) = mode { id } else { None };
+        if is_repeated(&*self.unrestricted_state()?, id) {
+            write.objects.iter_mut().for_each(|it| it.1 = None);
+            write.deletions.iter_mut().for_each(|it| it.1 = None);
+        }
+        let mut plan = self.plan_write(&write).await?;
+        if plan.diagnostics.has_errors() {
+            return Ok(wire::response(&write, &plan, None));
+        }
+        if !plan.deferred.is_empty() {
+            // What is deferred must be valid and allowed now, while the client can still get the error.
+            let whole = self.plan_write(&Write { may_defer: false, ..write.clone() }).await?;
+            self.preview(whole.steps).await?;
+        }
+        let (before, mut warnings) =
+            (self.unrestricted_state()?, self.pin_images(origin_node, &mut plan).await?);
+        let batch = Request::Batch(plan.steps.clone());
+        match mode {
+            Mode::Commit(_) => {}
+            Mode::DryRun(request) => {
+                let (outcome, after) =
+                    (self.simulate_batch(batch).await?, self.preview(plan.steps.clone()).await?);
+                let request =
+                    pb::WriteObjectsRequest { namespace: write.namespace.clone(), ..request.clone() };
+                let rehearsal = Some(wire::rehearsal(&before, request, &plan, &outcome));
+                return Ok(pb::WriteObjectsResponse {
+                    rehearsal,
+                    warnings,
+                    ..wire::response(&write, &plan, Some(&after))
+                });
+            }
+            Mode::Planned(planned) => {
+                if let Some(drift) = planned.describe_drift(&self.simulate_batch(batch.clone()).await?) {
+                    return Err(Status::failed_precondition(format!(
+                        "the plan is out of date: {drift}\nhelp: create a new plan"
+                    )));
+                }
+            }
+        }
+        let (_, _, commit) = self.commit(id, batch).await?;
+        plan.deferred.iter().for_each(|namespace| self.deploy_later(namespace, &write.author));
+        let after = self.unrestricted_state()?;
+        let sets = plan.steps.iter_mut().filter_map(|it| declared_set(&mut it.request));
+        let mut sets = Vec::from_iter(sets.map(|set| apply_set_response(&before, &after, commit, set)));
+        sets.iter_mut().for_each(|it| warnings.append(&mut it.warnings));
+        Ok(pb::WriteObjectsResponse { sets, warnings, ..wire::response(&write, &plan, Some(&after)) })
+    }
+
+    /// Returns a plan that has errors, or whose payloads all exist.
+    async fn plan_write(&self, write: &Write) -> Result<Plan, Status> {
+        let wall = self.manager()?.wall_time().await?;
+        for _ in 0..ATTEMPTS_MAX {
+            let write = write.clone();
+            let mut plan =
+                self.compute(move |state, caller, now| plan(state, caller, &write, now, wall)).await?;
+            if plan.diagnostics.has_errors() || plan.uploads.is_empty() {
+                return Ok(plan);
+            }
+            while !plan.uploads.is_empty() {
+                let (mut steps, mut size) = (Vec::new(), 0);
+                while size < UPLOAD_BYTES
+                    && let Some(bytes) = plan.uploads.pop_first()
+                {
+                    size += bytes.len().max(1024);
+                    steps.push(Request::AddPayload(RedactedBytes(bytes.into())).into());
+                }
+                self.admit(None, Request::Batch(steps)).await?;
+            }
+        }
+        Err(Status::aborted("the uploaded values have expired; try again"))
+    }
+
+    /// Resolves new and refreshed images, and returns the warnings.
+    async fn pin_images(&self, origin_node: &str, plan: &mut Plan) -> Result<Vec<String>, Status> {
+        let (state, mut warnings) = (self.unrestricted_state()?, Vec::new());
+        for step in &mut plan.steps {
+            let control = Self { caller: Arc::new(step.caller(self.caller())), ..self.clone() };
+            let Some(set) = declared_set(&mut step.request) else { continue };
+            let refreshed: Vec<_> =
+                set.services.extract_if(.., |it| plan.refreshed.contains(&it.spec.name)).collect();
+            keep_existing_digests(&state, set, ResolveImage::Changed);
+            set.services.extend(refreshed);
+            match control.pin_set_digests(origin_node, &state, set).await {
+                Ok(resolved) => warnings.extend(resolved.warnings),
+                // The lookup cannot use credentials that arrive in the same entry, but the nodes can.
+                Err(error) if set.contents.iter().any(|it| it.kind == ContentKind::Credential) => {
+                    warnings
+                        .push(format!("nodes will use the new pull secret; without it: {}", error.message()));
+                }
+                Err(error) => return Err(error),
+            }
+            if step.as_editor_of.is_some() {
+                control.check_sources(&mut step.request).await?;
+            }
+        }
+        Ok(warnings)
+    }
+
+    async fn preview(&self, steps: Vec<BatchStep>) -> Result<State, Status> {
+        self.compute(move |state, caller, now| preview_batch(state, caller, &steps, now)).await
+    }
+
+    async fn simulate_batch(&self, batch: Request) -> Result<DryRunOutcome, Status> {
+        Ok(self.compute(move |state, caller, now| simulate_as(state, caller, &batch, now)).await?.0)
+    }
+
+    /// Evaluates the latest state on a blocking thread.
+    async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&State, &Caller, Timestamp) -> Result<T, Rejection> + Send + 'static,
+    ) -> Result<T, Status> {
+        let (state, caller) = (self.unrestricted_state()?, self.caller.clone());
+        let now = crate::clock::cluster_time_after(state.cluster_time());
+        let result = crate::background::spawn_blocking(move || work(&state, &caller, now)).await;
+        result
+            .map_err(|error| Status::internal(format!("cannot translate the objects: {error}")))?
+            .map_err(rejected)
+    }
+}
+
+fn declared_set(request: &mut Request) -> Option<&mut DeclaredSet> {
+    match request {
+        Request::By { request, .. } | Request::WithData { request, .. } => declared_set(request),
+        Request::ApplySet(set) => Some(set),
+        _ => None,
+    }
+}

@@ -1,0 +1,127 @@
+//! Converts manifests to a Compose file, as a starting point for a migration. Every field that is not carried over gets
+//! a warning, and the values of Secrets are never printed.
+
+mod container;
+mod network;
+#[cfg(test)]
+mod tests;
+mod unused;
+mod workload;
+mod yaml;
+
+use crate::diagnostic::Diagnostics;
+use crate::json::object_mut;
+use crate::object::{Field, Object, ObjectKey};
+use crate::translate::service_name;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// The Compose file for prepared objects.
+pub fn to_compose(objects: &[Object], diagnostics: &mut Diagnostics) -> String {
+    let mut converter =
+        Converter { objects, diagnostics, used: BTreeSet::new(), project: Value::Null, service: Value::Null };
+    let mut namespace = None;
+    for (object, template) in objects.iter().filter_map(|it| Some((it, it.pod_template()?))) {
+        let name = service_name(object.name());
+        if *namespace.get_or_insert(object.namespace()) != object.namespace() {
+            converter.diagnostics.error(
+                &object.at("metadata.namespace"),
+                "a Compose file holds one namespace; convert each separately",
+            );
+        }
+        converter.add_containers(&name, &template.at("spec"));
+        converter.add_workload(object, &template);
+        converter.add_endpoints(&template);
+        converter.finish_service(&name, &object.at("metadata.name"));
+    }
+    objects.iter().for_each(|object| converter.warn_about_unused(&object.root(), ""));
+    yaml::render(&converter.project)
+}
+
+struct Converter<'a> {
+    objects: &'a [Object],
+    diagnostics: &'a mut Diagnostics,
+    /// The paths of the fields that have been converted.
+    used: BTreeSet<(ObjectKey, String)>,
+    project: Value,
+    /// The service that is being built.
+    service: Value,
+}
+
+impl<'a> Converter<'a> {
+    /// The objects of a kind in the namespace of `near`.
+    fn of_kind(&self, near: &Field<'_>, kind: &str) -> Vec<&'a Object> {
+        self.objects
+            .iter()
+            .filter(|it| it.kind() == kind && it.namespace() == near.object.namespace())
+            .collect()
+    }
+
+    /// The object that a field names.
+    fn find(&self, kind: &str, name: &Field<'_>) -> Option<&'a Object> {
+        self.of_kind(name, kind).into_iter().find(|it| it.name() == name.text())
+    }
+
+    /// Marks a field as converted, and returns its value with `$` escaped from Compose's interpolation.
+    fn take(&mut self, field: &Field<'_>) -> Value {
+        self.used.insert((field.object.key(), field.path.clone()));
+        map_strings(field.value, &|text| text.replace('$', "$$"))
+    }
+
+    /// Copies fields to the service. `pairs` lists `from=to`.
+    fn copy(&mut self, parent: &Field<'_>, pairs: &str) {
+        self.copy_with(parent, pairs, |value| Some(value.clone()));
+    }
+
+    fn copy_seconds(&mut self, parent: &Field<'_>, pairs: &str) {
+        self.copy_with(parent, pairs, |value| Some(format!("{}s", value.as_u64()?).into()));
+    }
+
+    fn copy_with(&mut self, parent: &Field<'_>, pairs: &str, convert: impl Fn(&Value) -> Option<Value>) {
+        for (from, to) in pairs.split_whitespace().filter_map(|pair| pair.split_once('=')) {
+            let value = convert(&self.take(&parent.at(from)));
+            self.set(to, value);
+        }
+    }
+
+    /// Sets the service's value at a dotted path, unless the value is null.
+    fn set(&mut self, path: &str, value: impl Into<Value>) {
+        if let Some(value) = Some(value.into()).filter(|it| !it.is_null()) {
+            *path.split('.').fold(&mut self.service, object_mut) = value;
+        }
+    }
+
+    /// Adds an item to a list of the service.
+    fn push(&mut self, path: &str, item: impl Into<Value>) {
+        let list = path.split('.').fold(&self.service, |value, key| &value[key]);
+        let (mut items, item) = (list.as_array().cloned().unwrap_or_default(), item.into());
+        if !items.contains(&item) {
+            items.push(item);
+        }
+        self.set(path, items);
+    }
+
+    fn finish_service(&mut self, name: &str, origin: &Field<'_>) {
+        if !self.project["services"][name].is_null() {
+            self.diagnostics.error(origin, format!("two services would be named {name}; rename one"));
+        }
+        let service = self.service.take();
+        self.declare("services", name, service);
+    }
+
+    /// Adds a top-level object.
+    fn declare(&mut self, section: &str, name: &str, value: Value) {
+        object_mut(&mut self.project, section)[name] = value;
+    }
+}
+
+fn map_strings(value: &Value, convert: &dyn Fn(&str) -> String) -> Value {
+    match value {
+        Value::String(text) => convert(text).into(),
+        Value::Array(items) => items.iter().map(|it| map_strings(it, convert)).collect(),
+        Value::Object(entries) => {
+            entries.iter().map(|(key, it)| (key.clone(), map_strings(it, convert))).collect()
+        }
+        other => other.clone(),
+    }
+}

@@ -1,0 +1,126 @@
+//! ResourceQuotas, LimitRanges and RoleBindings, which become a namespace's settings and grants.
+
+use super::Context;
+use crate::diagnostic::Diagnostics;
+use crate::json::Json;
+use crate::object::{Field, Object};
+use crate::quantity;
+use crate::support::{Support, applied, rejected, warned, whole};
+use rswarm_control::model::{AccessRole, Namespace, QuotaResource, Resources};
+use std::collections::BTreeMap;
+
+pub(super) const FIELDS: &[Support] = &[
+    warned("NamespaceSpec", "finalizers", "deleting a namespace does not wait for finalizers"),
+    applied("ResourceQuotaSpec", "hard"),
+    rejected(
+        "ResourceQuotaSpec",
+        "scopes scopeSelector",
+        "a quota covers the whole namespace; remove this field",
+    ),
+    applied("LimitRangeSpec", "limits"),
+    applied("LimitRangeItem", "type min max default defaultRequest"),
+    whole("RoleBinding", "subjects roleRef"),
+];
+
+/// What the objects of a namespace declare about it.
+#[derive(Default)]
+pub(crate) struct Settings {
+    quota: BTreeMap<String, u64>,
+    /// The minimum, the default reservation, the default limit and the maximum of a container.
+    limits: [Resources; 4],
+    /// The roles by the kind and name of their subjects.
+    pub(crate) roles: BTreeMap<(String, String), AccessRole>,
+}
+
+impl Settings {
+    pub(crate) fn new(context: &Context<'_>, diagnostics: &mut Diagnostics) -> Self {
+        let mut settings = Self::default();
+        for (name, amount) in context.of_kind("ResourceQuota").iter().flat_map(|it| it.at("spec.hard").map())
+        {
+            settings.add_quota(name, &amount, diagnostics);
+        }
+        for item in context.of_kind("LimitRange").iter().flat_map(|it| it.at("spec.limits").list()) {
+            settings.add_limits(&item, diagnostics);
+        }
+        for binding in context.of_kind("RoleBinding") {
+            let granted = granted_roles(binding);
+            if granted.len() < binding.0["subjects"].items().len() {
+                diagnostics.warn(&binding.at("subjects"), "only a User or Group that is bound to the ClusterRole `view`, `edit` or `admin` gets access");
+            }
+            for (subject, role) in granted {
+                settings.roles.entry(subject).and_modify(|it| *it = role.max(*it)).or_insert(role);
+            }
+        }
+        settings
+    }
+
+    /// Applies the differences from `old`, so that other settings stay as an admin has made them.
+    pub(crate) fn update(&self, old: &Self, namespace: &mut Namespace) {
+        if self.quota != old.quota {
+            namespace.quota.retain(|name, _| !old.quota.contains_key(name));
+            namespace.quota.extend(self.quota.clone());
+        }
+        let Namespace { container_min, defaults, container_max, .. } = namespace;
+        let targets = [container_min, &mut defaults.reservations, &mut defaults.limits, container_max];
+        for (at, target) in
+            targets.into_iter().enumerate().filter(|(at, _)| self.limits[*at] != old.limits[*at])
+        {
+            *target = self.limits[at];
+        }
+    }
+
+    fn add_quota(&mut self, name: &str, amount: &Field<'_>, diagnostics: &mut Diagnostics) {
+        let plain = ["requests.", "limits.", "count/"].iter().find_map(|it| name.strip_prefix(it));
+        let resource = match plain.unwrap_or(name) {
+            "cpu" => QuotaResource::Cpu,
+            "memory" => QuotaResource::Memory,
+            "pods" => QuotaResource::Tasks,
+            "services" | "deployments.apps" => QuotaResource::Services,
+            "secrets" => QuotaResource::Secrets,
+            "persistentvolumeclaims" => QuotaResource::Volumes,
+            "storage" => QuotaResource::VolumeBytes,
+            "services.nodeports" | "services.loadbalancers" => QuotaResource::Ports,
+            other if other.ends_with("/gpu") => QuotaResource::Gpus,
+            _ => return diagnostics.error(amount, "rswarm cannot enforce this quota; remove it"),
+        };
+        let parse = if resource == QuotaResource::Cpu { quantity::nanos } else { quantity::units };
+        let limit = parse(amount).unwrap_or(u64::MAX);
+        let known = self.quota.entry(resource.word().to_owned()).or_insert(limit);
+        if *known != limit {
+            diagnostics
+                .warn(amount, format!("a namespace has one {resource} quota, so the lowest value applies"));
+        }
+        *known = limit.min(*known);
+    }
+
+    fn add_limits(&mut self, item: &Field<'_>, diagnostics: &mut Diagnostics) {
+        for (key, resources) in ["min", "defaultRequest", "default", "max"].into_iter().zip(&mut self.limits)
+        {
+            for (name, field) in item.at(key).map() {
+                let (known, amount) = match (item["type"].text(), name) {
+                    ("Container", "cpu") => (&mut resources.nano_cpus, quantity::nanos(&field)),
+                    ("Container", "memory") => (&mut resources.memory_bytes, quantity::units(&field)),
+                    _ => {
+                        return diagnostics
+                            .error(&field, "rswarm enforces only `cpu` and `memory` of the type Container");
+                    }
+                };
+                let amount = amount.unwrap_or(u64::MAX);
+                *known = if key == "min" || *known == 0 { amount.max(*known) } else { amount.min(*known) };
+            }
+        }
+    }
+}
+
+/// The roles that an object gives, with the kind and name of each subject.
+pub(crate) fn granted_roles(object: &Object) -> Vec<((String, String), AccessRole)> {
+    let role = match (object.kind(), object.at("roleRef.kind").text(), object.at("roleRef.name").text()) {
+        ("RoleBinding", "ClusterRole", "view") => AccessRole::Viewer,
+        ("RoleBinding", "ClusterRole", "edit") => AccessRole::Editor,
+        ("RoleBinding", "ClusterRole", "admin") => AccessRole::Admin,
+        _ => return Vec::new(),
+    };
+    let subjects =
+        object.0["subjects"].items().iter().filter(|it| it["kind"] == "User" || it["kind"] == "Group");
+    subjects.map(|it| ((it["kind"].text().into(), it["name"].text().into()), role)).collect()
+}

@@ -1,0 +1,216 @@
+//! The steps that make a namespace's services and contents match its translation.
+
+use super::{Planner, key_of, stored};
+use crate::json::Json;
+use crate::translate::{Content, Workload};
+use rswarm_control::admission::{BatchStep, CronAction, OwnedObjects, Rejection, Request};
+use rswarm_control::model::{
+    ContentKind, ContentSpec, Declaration, DeclaredSet, Manifest, namespace_of, qualify,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The owner of the services and contents of objects that belong to no stack.
+const API_OWNER: &str = "kubernetes";
+
+/// The sets of a namespace, by their manifests' owner and whether they are deployed with an editor's permissions.
+type Sets = BTreeMap<(String, bool), DeclaredSet>;
+
+impl Planner<'_> {
+    pub(super) fn deploy(
+        &mut self,
+        namespace: &str,
+        mut workloads: Vec<Workload<'_>>,
+        contents: &[Content<'_>],
+    ) -> Result<Vec<BatchStep>, Rejection> {
+        for workload in &mut workloads {
+            workload.service.spec.name = qualify(namespace, &workload.service.spec.name);
+        }
+        let mut steps = self.removed_workloads(namespace, &workloads);
+        let is_deferring = self.defer_values(namespace);
+        let (mut sets, mut last) = (Sets::new(), Vec::new());
+        for workload in workloads {
+            self.declare_workload(workload, is_deferring, &mut sets, &mut last);
+        }
+        for content in contents {
+            self.declare_content(content, is_deferring, &mut sets)?;
+        }
+        // A stack gets a release even if only its manifests change.
+        for (key, _) in
+            self.plan.outcomes.iter().filter(|(key, _)| key.namespace == namespace && !is_deferring)
+        {
+            let owner = self.manifests.get(key).or(self.stored(key)).map(|it| it.owner.clone());
+            if let Some(owner) = owner.filter(|it| !it.is_empty() && !sets.contains_key(&(it.clone(), true)))
+            {
+                sets.entry((owner, false)).or_default();
+            }
+        }
+        for ((owner, is_restricted), mut set) in sets {
+            let source = if self.write.origin.is_empty() { "API" } else { &self.write.origin };
+            (set.origin, set.owner) = match owner.is_empty() {
+                true => (Manifest::API_ORIGIN.into(), qualify(namespace, API_OWNER)),
+                false => (format!("{} {source}", Manifest::ORIGIN_PREFIX), owner),
+            };
+            let step = self.step(Request::ApplySet(set).with_abandon_data(self.write.abandons_data));
+            steps.push(BatchStep { as_editor_of: is_restricted.then(|| namespace.into()), ..step });
+        }
+        let wanted = BTreeSet::from_iter(contents.iter().map(|it| (it.kind, qualify(namespace, &it.name))));
+        for content in self.state.contents().filter(|it| is_translated(it.declaration.as_ref(), namespace)) {
+            if !wanted.contains(&(content.kind, content.name.clone())) {
+                // A content that a blocked workload still uses is removed by a later write.
+                let request = Request::RemoveContent { kind: content.kind, content: content.id.to_string() };
+                last.push(BatchStep { is_optional: true, ..self.step(request) });
+            }
+        }
+        Ok([steps, last].concat())
+    }
+
+    fn removed_workloads(&self, namespace: &str, workloads: &[Workload<'_>]) -> Vec<BatchStep> {
+        let wanted = BTreeSet::from_iter(workloads.iter().map(|it| &it.service.spec.name));
+        let is_gone = |name: &String, declaration: &Option<Declaration>| {
+            is_translated(declaration.as_ref(), namespace)
+                && (!wanted.contains(name) || self.replaced.contains(name))
+        };
+        let services =
+            self.state.services().filter(|it| it.run_of.is_none() && is_gone(&it.spec.name, &it.declaration));
+        let jobs = self.state.cron_jobs().filter(|it| is_gone(&it.name, &it.declaration));
+        let services = services.map(|it| self.step(Request::RemoveService { service: it.id.to_string() }));
+        services.chain(jobs.map(|it| self.cron_step(&it.name, CronAction::Remove))).collect()
+    }
+
+    /// Marks the objects whose new values wait for further writes, and returns whether there are any. Helm writes
+    /// values before workloads, which would otherwise roll out twice.
+    fn defer_values(&mut self, namespace: &str) -> bool {
+        for old in self.state.manifests_in(namespace) {
+            let Some(new) = self.manifests.get_mut(&key_of(old)) else { continue };
+            let is_changed = new.values != old.values && !super::secrets::is_helm_record(&stored::parse(new));
+            let since = old.deferred_at.or(is_changed.then_some(self.now)).filter(|_| self.write.may_defer);
+            if since != new.deferred_at {
+                Arc::make_mut(new).deferred_at = since;
+            }
+            self.plan.deferred.extend(since.map(|_| namespace.to_owned()));
+        }
+        self.plan.deferred.contains(namespace)
+    }
+
+    fn declare_workload(
+        &mut self,
+        workload: Workload<'_>,
+        is_deferring: bool,
+        sets: &mut Sets,
+        last: &mut Vec<BatchStep>,
+    ) {
+        let Workload { object, template, mut service, cron, autoscale } = workload;
+        let (key, name, state) = (object.key(), service.spec.name.clone(), self.state);
+        let manifest = self.manifests[&key].clone();
+        let is_submitted = self.submitted.contains(&key);
+        let baseline =
+            self.write.baseline.as_deref().unwrap_or(state).manifest(&key.namespace, &key.kind, &key.name);
+        let fingerprint = stored::hash(&format!("{service:?} {cron:?} {autoscale:?}"));
+        let exists = OwnedObjects::declared_spec(state, &name).is_some();
+        // A Service's placeholder comes and goes without a change to the Service.
+        let is_affected = if exists {
+            fingerprint != manifest.fingerprint && !is_deferring
+        } else {
+            fingerprint != manifest.fingerprint || template.is_null()
+        };
+        let is_declared = manifest.blocked.is_empty() && (is_submitted || is_affected);
+        let (suspends, job) = (object.at("spec.suspend").is_true(), state.cron_job(&name));
+        let is_changed = is_submitted || baseline.is_none_or(|it| it.json != manifest.json);
+        if cron.is_some() && job.map_or(is_declared && suspends, |it| is_changed && it.suspended != suspends)
+        {
+            last.push(self.cron_step(&name, if suspends { CronAction::Suspend } else { CronAction::Resume }));
+        }
+        if !is_declared {
+            return;
+        }
+        let current = state.service_by_name(&name).filter(|_| !self.replaced.contains(&name));
+        let declaration = current.map(|it| &it.declaration).or(job.map(|it| &it.declaration));
+        if declaration.is_some_and(|it| !is_translated(it.as_ref(), &key.namespace)) {
+            return self.plan.diagnostics.error(
+                &object.at("metadata.name"),
+                "a service or cron job without a manifest has this name; rename one",
+            );
+        }
+        let hash = |it: &Arc<Manifest>| it.revisions.last().map(|it| it.hash.clone());
+        let is_new_template = baseline.and_then(hash) != hash(&manifest);
+        let mut pulls =
+            template.at("spec.containers").items().iter().any(|it| it["imagePullPolicy"] == "Always");
+        if let Some(current) = current.filter(|it| it.spec.mode.is_job() && !is_new_template) {
+            // A changed task would run the job again.
+            (service.spec.task, pulls) = (current.desired_spec().as_submitted().task.clone(), false);
+            Arc::make_mut(&mut service.spec.task).networks.clear();
+        } else if let Some(current) = current.filter(|it| !it.spec.mode.is_job()) {
+            let was_blocked = baseline.is_some_and(|it| !it.blocked.is_empty());
+            let requested =
+                object.at("spec.replicas").integer::<u32>().filter(|_| is_submitted || was_blocked);
+            let kept = if autoscale.is_some() { current.spec.mode.clone() } else { current.effective_mode() };
+            service.spec.mode.resize(requested.or(kept.replicas()).unwrap_or(1));
+            let former = || stored::parse(baseline?).at("spec.replicas").integer();
+            if let Some(replicas) = requested.filter(|it| {
+                current.autoscale.is_some() && self.write.stack.is_empty() && Some(*it) != former()
+            }) {
+                last.push(self.step(Request::ScaleService { service: name.clone(), replicas }));
+            }
+        }
+        if pulls && is_submitted && (is_new_template || !self.write.stack.is_empty()) {
+            self.plan.refreshed.insert(name.clone());
+        }
+        let set = sets
+            .entry((manifest.owner.clone(), manifest.is_restricted && self.caller.is_cluster_admin()))
+            .or_default();
+        set.cron_jobs.extend(cron.map(|it| (name.clone(), it)));
+        set.autoscale.extend(autoscale.map(|it| (name, it)));
+        set.services.push(service);
+        self.manifests.insert(key, Arc::new(Manifest { fingerprint, ..Manifest::clone(&manifest) }));
+    }
+
+    fn declare_content(
+        &mut self,
+        content: &Content<'_>,
+        is_deferring: bool,
+        sets: &mut Sets,
+    ) -> Result<(), Rejection> {
+        let key = content.object.key();
+        let (kind, name) = (content.kind, qualify(&key.namespace, &content.name));
+        let owner = self.manifests[&key].owner.clone();
+        if let Some(current) = self.state.content_by_name(kind, &name) {
+            let payload = self.state.payload(current.current_version().1.payload);
+            let is_same =
+                current.labels == content.labels && payload.is_some_and(|it| *it.bytes.0 == *content.bytes);
+            // Which Secret supplies a credential depends on the workloads.
+            let is_written = kind == ContentKind::Credential
+                || self.submitted.contains(&key)
+                || self.stored(&key).is_some_and(|it| it.deferred_at.is_some());
+            let containers =
+                sets.values().flat_map(|it| &it.services).flat_map(|it| &it.spec.task.containers);
+            let mut files = containers.flat_map(|it| it.options.content_files());
+            if is_same
+                || !is_written
+                || is_deferring && !files.any(|(of, file)| of == kind && file.name == content.name)
+            {
+                return Ok(());
+            }
+        }
+        let (labels, payload) = (content.labels.clone(), self.payload(&content.bytes)?);
+        sets.entry((owner, false)).or_default().contents.push(ContentSpec {
+            kind,
+            name,
+            labels,
+            template: false,
+            payload,
+        });
+        Ok(())
+    }
+
+    fn cron_step(&self, name: &str, action: CronAction) -> BatchStep {
+        self.step(Request::ChangeCronJob { name: name.into(), action, now: self.wall })
+    }
+}
+
+/// Whether an object was translated from the manifests of a namespace.
+fn is_translated(declaration: Option<&Declaration>, namespace: &str) -> bool {
+    declaration.is_some_and(|it| {
+        it.origin.starts_with(Manifest::ORIGIN_PREFIX) && namespace_of(&it.owner) == namespace
+    })
+}

@@ -1,0 +1,225 @@
+//! Merges the objects of a write with the stored ones.
+
+use super::{Planner, key_of, secrets, stored};
+use crate::diagnostic::Diagnostics;
+use crate::json::{Json, object_mut, remove};
+use crate::object::{Object, ObjectKey};
+use crate::prepare::prepare;
+use crate::translate::{namespace::granted_roles, service_name, template_hash};
+use rswarm_control::admission::{Done, Rejection};
+use rswarm_control::model::{DEFAULT_NAMESPACE, Manifest, TemplateRevision, local_name, qualify};
+use rswarm_control::spelling::sanitize_for_display;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+const OBJECT_BYTES_MAX: usize = 512 << 10;
+const VALUES_BYTES_MAX: usize = 1 << 20;
+const KEYS_MAX: usize = 1_000;
+
+impl Planner<'_> {
+    /// Applies the write to the manifests, and returns the objects that translating `namespaces` needs.
+    pub(super) fn merge(&mut self, namespaces: &BTreeSet<String>) -> Result<Vec<Object>, Rejection> {
+        let (state, write) = (self.state, self.write);
+        self.manifests = state.manifests().map(|it| (key_of(it), it.clone())).collect();
+        let mut objects = Vec::new();
+        for (object, version) in &write.objects {
+            self.check_version(&object.key(), *version)?;
+            objects.extend(self.put(object.clone())?);
+        }
+        for (key, version) in &write.deletions {
+            self.check_version(key, *version)?;
+            if self.submitted.contains(key)
+                || key.kind == "Namespace" && (key.name == DEFAULT_NAMESPACE || key.name.is_empty())
+            {
+                return Err(Rejection::Invalid(format!(
+                    "{} cannot be deleted",
+                    sanitize_for_display(&key.to_string())
+                )));
+            }
+            self.delete(key.clone());
+        }
+        let named = write.named_namespaces();
+        let is_unwanted = |key: &ObjectKey, owner: &str| {
+            write.deletions.iter().any(|(it, _)| it.kind == "Namespace" && it.name == key.namespace)
+                || write.prune
+                    && !owner.is_empty()
+                    && local_name(owner) == write.stack
+                    && named.contains(&key.namespace)
+        };
+        let unwanted = self
+            .manifests
+            .iter()
+            .filter(|(key, it)| !self.submitted.contains(key) && is_unwanted(key, &it.owner));
+        for key in Vec::from_iter(unwanted.map(|(key, _)| key.clone())) {
+            self.delete(key);
+        }
+        let has_policy =
+            self.manifests.keys().any(|it| it.kind == "NetworkPolicy" && namespaces.contains(&it.namespace));
+        for (key, manifest) in self.manifests.iter().filter(|(key, _)| !self.submitted.contains(key)) {
+            let is_selectable = has_policy && (key.kind == "Service" || !manifest.revisions.is_empty());
+            let is_record = || manifest.is_readable && secrets::is_helm_record(&stored::parse(manifest));
+            if (key.namespace.is_empty() || namespaces.contains(&key.namespace) || is_selectable)
+                && !is_record()
+            {
+                objects.push(stored::with_values(state, manifest));
+            }
+        }
+        objects.retain(|it| !secrets::is_helm_record(it));
+        Ok(objects)
+    }
+
+    fn check_version(&self, key: &ObjectKey, expected: Option<u64>) -> Result<(), Rejection> {
+        if expected.is_none_or(|it| it == self.stored(key).map_or(0, |it| it.version)) {
+            return Ok(());
+        }
+        Err(Rejection::Conflict(format!(
+            "{} has changed since it was read; retry",
+            sanitize_for_display(&key.to_string())
+        )))
+    }
+
+    fn delete(&mut self, key: ObjectKey) {
+        let old = self.manifests.remove(&key);
+        if old.as_ref().is_some_and(|it| !it.revisions.is_empty()) {
+            self.replaced.insert(qualify(&key.namespace, &service_name(&key.name)));
+        }
+        let existed = old.is_some() || key.kind == "Namespace" && self.state.has_namespace(&key.name);
+        self.plan.outcomes.push((key, existed.then_some(Done::Removed)));
+    }
+
+    /// Returns the prepared object, unless it has errors.
+    fn put(&mut self, mut object: Object) -> Result<Option<Object>, Rejection> {
+        let (key, write) = (object.key(), self.write);
+        let before = self.stored(&key);
+        let old = before.map(|it| stored::with_values(self.state, it));
+        if key.kind == "Secret" {
+            self.resolve_values(&mut object, old.as_ref());
+            secrets::redact_last_applied(&mut object);
+        }
+        // A stack replaces a changed Job or Pod, which the API treats as immutable.
+        let is_replaceable = !write.stack.is_empty() && ["Job", "Pod"].contains(&key.kind.as_str());
+        let mut found = Diagnostics::default();
+        prepare(&mut object, old.as_ref().filter(|_| !is_replaceable), write.validation, &mut found);
+        let owner = (!write.stack.is_empty() && !key.namespace.is_empty())
+            .then(|| qualify(&key.namespace, &write.stack));
+        if let Some(other) =
+            before.map(|it| &it.owner).filter(|it| owner.as_ref().is_some_and(|own| own != *it))
+        {
+            let other = if other.is_empty() { "the Kubernetes API".into() } else { format!("stack {other}") };
+            found
+                .error(&object.root(), format!("it belongs to {other}; change it there, or delete it first"));
+        }
+        if !self.submitted.insert(key.clone()) {
+            found.error(&object.root(), "it is declared twice");
+        }
+        if secrets::has_placeholder(&object) {
+            found.error(
+                &object.root(),
+                "it contains the placeholder of a write-only Secret; supply the real value",
+            );
+        }
+        self.keep_server_fields(&mut object, old.as_ref());
+        let mut bare = object.clone();
+        let (values, json) = (stored::take_values(&mut bare), bare.0.to_string());
+        if json.len() > OBJECT_BYTES_MAX
+            || values.len() > KEYS_MAX
+            || values.iter().map(|it| it.1.len()).sum::<usize>() > VALUES_BYTES_MAX
+        {
+            found.error(
+                &object.root(),
+                format!("it is too large (maximum 512 KiB, plus {KEYS_MAX} values with 1 MiB in all)"),
+            );
+        }
+        let is_valid = !found.has_errors();
+        self.plan.diagnostics.0.append(&mut found.0);
+        if !is_valid {
+            return Ok(None);
+        }
+
+        let ObjectKey { namespace, kind, name } = key.clone();
+        let is_readable = write.stack.is_empty() && secrets::is_from_helm(&object);
+        let new = Manifest {
+            namespace,
+            kind,
+            name,
+            owner: owner.unwrap_or_default(),
+            created_at: self.now,
+            is_readable,
+            ..Manifest::default()
+        };
+        let mut manifest = before.map_or(new, |it| Manifest::clone(it));
+        (manifest.json, manifest.masked_json) = (json, stored::masked_json(&bare.0));
+        manifest.grants_roles = !granted_roles(&object).is_empty();
+        let former = std::mem::take(&mut manifest.values);
+        for (name, bytes) in values {
+            let same = former
+                .get(&name)
+                .filter(|id| self.state.payload(**id).is_some_and(|it| *it.bytes.0 == *bytes));
+            let id = same.map_or_else(|| self.payload(&bytes), |id| Ok(*id))?;
+            manifest.values.insert(name, id);
+        }
+        if old.is_none_or(|old| old.0["spec"] != object.0["spec"]) {
+            manifest.generation += 1;
+            self.replaced.extend(
+                is_replaceable
+                    .then(|| qualify(&key.namespace, &service_name(&key.name)))
+                    .filter(|_| before.is_some()),
+            );
+        }
+        self.record_template(&object, &mut manifest);
+        let mut saved = object.clone();
+        if key.kind == "Secret" {
+            secrets::refer_to_payloads(&mut saved, &manifest);
+        }
+        self.plan.saved_objects.push(saved);
+        let done =
+            before.map_or(Done::Created, |it| if **it == manifest { Done::Unchanged } else { Done::Updated });
+        self.plan.outcomes.push((key.clone(), Some(done)));
+        self.manifests.insert(key, Arc::new(manifest));
+        Ok(Some(object))
+    }
+
+    /// Undoes what a client repeats from its read: metadata, and the count that an autoscaler has chosen.
+    fn keep_server_fields(&self, object: &mut Object, old: Option<&Object>) {
+        let hex = stored::hash(&format!("{:?} {}", object.key(), self.now.0));
+        let uid = [0..8, 8..12, 12..16, 16..20, 20..32].map(|it| &hex[it]).join("-");
+        let metadata = object_mut(&mut object.0, "metadata");
+        metadata["uid"] = old.map_or(uid.as_str(), |it| it.at("metadata.uid").text()).into();
+        for field in ["resourceVersion", "generation", "creationTimestamp"] {
+            remove(metadata, field);
+        }
+        let service = self.state.service_by_name(&qualify(object.namespace(), &service_name(object.name())));
+        if let Some((old, autoscale)) = old.zip(service.and_then(|it| it.autoscale.as_ref()))
+            && self.write.stack.is_empty()
+            && *object.at("spec.replicas") == autoscale.replicas
+        {
+            let spec = object_mut(&mut object.0, "spec");
+            remove(spec, "replicas");
+            if let Some(replicas) = old.0["spec"].get("replicas") {
+                spec["replicas"] = replicas.clone();
+            }
+        }
+    }
+
+    fn record_template(&self, object: &Object, manifest: &mut Manifest) {
+        let Some(template) = object.pod_template() else { return };
+        let hash = template_hash(&template);
+        // An admin who only scales or labels a workload does not approve it. Anyone else's change to one that is not
+        // deployed yet has not been authorized.
+        let is_new = manifest.revisions.last().is_none_or(|it| it.hash != hash);
+        if is_new || !manifest.blocked.is_empty() && !self.caller.is_cluster_admin() {
+            manifest.is_restricted = !self.caller.is_cluster_admin();
+        }
+        manifest.push_revision(TemplateRevision {
+            number: 0,
+            json: template.to_string(),
+            masked_json: stored::masked_json(&template),
+            hash,
+            change_cause: object.annotation("kubernetes.io/change-cause").unwrap_or_default().into(),
+            created_at: self.now,
+        });
+        manifest.truncate_history(
+            object.at("spec.revisionHistoryLimit").integer().unwrap_or(Manifest::HISTORY_MAX),
+        );
+    }
+}

@@ -1,0 +1,197 @@
+//! Plans a write of Kubernetes objects: merges them with the stored ones, translates their namespaces, and returns the
+//! admission requests for what has changed. A workload that was neither submitted nor affected is left alone.
+
+mod deploy;
+mod merge;
+mod namespace;
+mod secrets;
+mod stored;
+#[cfg(test)]
+mod tests;
+
+pub use stored::stored_object;
+
+use crate::FieldValidation;
+use crate::diagnostic::Diagnostics;
+use crate::json::object_mut;
+use crate::object::{Object, ObjectKey};
+use crate::resource::Resource;
+use rswarm_control::PayloadId;
+use rswarm_control::access::{Action, Caller};
+use rswarm_control::admission::{BatchStep, Done, Rejection, Request, RequestResult, admit_as};
+use rswarm_control::model::{ALL_NAMESPACES, Manifest, RedactedBytes};
+use rswarm_control::state::State;
+use rswarm_control::time::{Timestamp, WallTime};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+const OBJECTS_MAX: usize = 2_000;
+
+/// Objects to store and to delete.
+#[derive(Clone, Default)]
+pub struct Write {
+    /// The objects, each with the version that it must replace, if any. Version 0 means that it must be new.
+    pub objects: Vec<(Object, Option<u64>)>,
+    /// The objects to delete, likewise.
+    pub deletions: Vec<(ObjectKey, Option<u64>)>,
+    /// The namespace of objects that have none.
+    pub namespace: String,
+    /// The stack's name in each namespace; empty for the Kubernetes API.
+    pub stack: String,
+    /// Where the objects come from.
+    pub origin: String,
+    /// The name that the client claims.
+    pub author: String,
+    /// Whether the stack's other objects are deleted.
+    pub prune: bool,
+    /// Whether existing keys of Secrets keep their values.
+    pub keeps_secrets: bool,
+    /// Whether workloads may lose access to their volumes.
+    pub abandons_data: bool,
+    /// What happens to unknown fields.
+    pub validation: FieldValidation,
+    /// Whether the objects come from [`Plan::saved_objects`].
+    pub is_saved: bool,
+    /// Whether a rollout that only changed values cause may wait for further writes.
+    pub may_defer: bool,
+    /// The state before a stack's rollback or removal changed the objects of `namespace`.
+    pub baseline: Option<Arc<State>>,
+}
+
+/// What a write leads to.
+#[derive(Default)]
+pub struct Plan {
+    /// If it has errors, nothing else is valid.
+    pub diagnostics: Diagnostics,
+    /// The payloads to add before planning again. Until then, the steps are not valid.
+    pub uploads: BTreeSet<Vec<u8>>,
+    /// The steps of the batch.
+    pub steps: Vec<BatchStep>,
+    /// What happens to each object; `None` if there is nothing to delete.
+    pub outcomes: Vec<(ObjectKey, Option<Done>)>,
+    /// The services whose image tags are resolved again.
+    pub refreshed: BTreeSet<String>,
+    /// The namespaces that need a later write without `may_defer`.
+    pub deferred: BTreeSet<String>,
+    /// The submitted objects without the values of Secrets, for a plan file.
+    pub saved_objects: Vec<Object>,
+}
+
+impl Write {
+    /// Completes the namespaces of all objects, and checks that the caller may write there.
+    pub fn authorize(&mut self, caller: &Caller) -> Result<(), Rejection> {
+        if self.objects.len() + self.deletions.len() > OBJECTS_MAX {
+            return Err(Rejection::Invalid(format!(
+                "too many objects (maximum {OBJECTS_MAX}); split them into several stacks"
+            )));
+        }
+        let complete = |key: &ObjectKey| {
+            if Resource::for_kind(&key.kind).is_some_and(|it| !it.is_namespaced) {
+                return caller.require(Action::ManageNamespaces, ALL_NAMESPACES).map(|()| String::new());
+            }
+            let namespace = if key.namespace.is_empty() { &self.namespace } else { &key.namespace };
+            caller.require(Action::WriteStack, namespace).map(|()| namespace.clone())
+        };
+        if self.covers_own_namespace() {
+            complete(&ObjectKey::default())?;
+        }
+        for (object, _) in &mut self.objects {
+            object_mut(&mut object.0, "metadata")["namespace"] = complete(&object.key())?.into();
+        }
+        for (key, _) in &mut self.deletions {
+            key.namespace = complete(key)?;
+        }
+        Ok(())
+    }
+
+    /// The namespaces whose translation the write may change.
+    pub fn namespaces(&self, state: &State, caller: &Caller) -> BTreeSet<String> {
+        let mut all = self.named_namespaces();
+        let is_shared =
+            self.keys().any(|it| ["PersistentVolume", "PriorityClass"].contains(&it.kind.as_str()));
+        let selects_others =
+            |it: &Manifest| it.kind == "NetworkPolicy" && it.json.contains("\"namespaceSelector\"");
+        let affected =
+            state.manifests().filter(|it| (is_shared || selects_others(it)) && !it.namespace.is_empty());
+        all.extend(
+            affected
+                .filter(|it| caller.can(Action::WriteStack, &it.namespace))
+                .map(|it| it.namespace.clone()),
+        );
+        all
+    }
+
+    fn named_namespaces(&self) -> BTreeSet<String> {
+        let named = self.keys().map(|it| if it.kind == "Namespace" { it.name } else { it.namespace });
+        named
+            .chain(self.covers_own_namespace().then(|| self.namespace.clone()))
+            .filter(|it| !it.is_empty())
+            .collect()
+    }
+
+    fn covers_own_namespace(&self) -> bool {
+        self.prune || self.keys().next().is_none()
+    }
+
+    fn keys(&self) -> impl Iterator<Item = ObjectKey> {
+        self.objects.iter().map(|it| it.0.key()).chain(self.deletions.iter().map(|it| it.0.clone()))
+    }
+}
+
+/// Plans an [authorized](Write::authorize) write on the unrestricted state.
+pub fn plan(
+    state: &State,
+    caller: &Caller,
+    write: &Write,
+    now: Timestamp,
+    wall: WallTime,
+) -> Result<Plan, Rejection> {
+    let (manifests, submitted, replaced, plan) = Default::default();
+    let mut planner = Planner { state, caller, write, now, wall, manifests, submitted, replaced, plan };
+    let namespaces = write.namespaces(state, caller);
+    let objects = planner.merge(&namespaces)?;
+    if !planner.plan.diagnostics.has_errors() {
+        planner.translate_all(&namespaces, &objects)?;
+    }
+    Ok(planner.plan)
+}
+
+struct Planner<'a> {
+    state: &'a State,
+    caller: &'a Caller,
+    write: &'a Write,
+    now: Timestamp,
+    wall: WallTime,
+    /// All manifests after the write.
+    manifests: BTreeMap<ObjectKey, Arc<Manifest>>,
+    submitted: BTreeSet<ObjectKey>,
+    /// The services that are removed even if the write declares their names again.
+    replaced: BTreeSet<String>,
+    plan: Plan,
+}
+
+impl<'a> Planner<'a> {
+    fn stored(&self, key: &ObjectKey) -> Option<&'a Arc<Manifest>> {
+        self.state.manifest(&key.namespace, &key.kind, &key.name)
+    }
+
+    /// The caller's payload with these bytes. If there is none yet, it joins the uploads.
+    fn payload(&mut self, bytes: &[u8]) -> Result<PayloadId, Rejection> {
+        let request = Request::AddPayload(RedactedBytes(bytes.into()));
+        match admit_as(self.state, self.caller, None, &request, self.now)? {
+            (changes, RequestResult::Payload(id)) if changes.is_empty() => Ok(id),
+            _ => {
+                self.plan.uploads.insert(bytes.to_vec());
+                Ok(PayloadId::default())
+            }
+        }
+    }
+
+    fn step(&self, request: Request) -> BatchStep {
+        Request::By { author: self.write.author.clone(), request: Box::new(request) }.into()
+    }
+}
+
+fn key_of(it: &Manifest) -> ObjectKey {
+    ObjectKey { namespace: it.namespace.clone(), kind: it.kind.clone(), name: it.name.clone() }
+}

@@ -1,0 +1,165 @@
+//! Translates each affected namespace, and orders the steps: settings and networks, manifests, then deployments.
+
+use super::{Planner, key_of, stored};
+use crate::diagnostic::{Diagnostics, Severity};
+use crate::object::{Object, ObjectKey};
+use crate::translate::namespace::Settings;
+use crate::translate::{Context, translate};
+use rswarm_control::accounts::{AccountAction, AccountOperation};
+use rswarm_control::admission::{BatchStep, Rejection, Request, preview_batch};
+use rswarm_control::model::{AccountKind, Grant, Manifest, Namespace};
+use rswarm_control::namespaces::{NamespaceAction, find_namespace};
+use rswarm_control::state::State;
+use rswarm_formats::terminal::escape;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+impl Planner<'_> {
+    pub(super) fn translate_all(
+        &mut self,
+        namespaces: &BTreeSet<String>,
+        objects: &[Object],
+    ) -> Result<(), Rejection> {
+        // The state with the namespaces and networks so far.
+        let mut prepared = self.state.clone();
+        let (baseline, mut deployments) = (self.write.baseline.as_deref().unwrap_or(self.state), Vec::new());
+        for name in namespaces {
+            let key = ObjectKey { kind: "Namespace".into(), name: name.clone(), ..ObjectKey::default() };
+            if !prepared.has_namespace(name) && !self.submitted.contains(&key) {
+                if self.submitted.iter().any(|it| it.namespace == *name) {
+                    find_namespace(&prepared, name)?;
+                }
+                continue;
+            }
+            let (context, mut found) = (Context::new(name, self.state, objects), Diagnostics::default());
+            let settings = Settings::new(&context, &mut found);
+            let mut translation = translate(&context, &mut found);
+            if self.write.baseline.is_some() {
+                translation.network =
+                    translate(&Context::new(name, baseline, objects), &mut Diagnostics::default()).network;
+            }
+            self.record_diagnostics(name, found);
+            if self.plan.diagnostics.has_errors() {
+                continue;
+            }
+            let steps = self.settings_steps(&prepared, baseline, name, &settings);
+            self.prepare(&mut prepared, steps)?;
+            let (mut restricted, mut others): (Vec<_>, Vec<_>) = translation
+                .workloads
+                .into_iter()
+                .partition(|it| self.manifests[&it.object.key()].is_restricted);
+            for (workloads, is_admin) in
+                [(&mut others, self.caller.is_cluster_admin()), (&mut restricted, false)]
+            {
+                let requests = translation.network.connect(&prepared, is_admin, workloads);
+                self.prepare(&mut prepared, requests.into_iter().map(BatchStep::from).collect())?;
+            }
+            others.append(&mut restricted);
+            deployments.extend(self.deploy(name, others, &translation.contents)?);
+        }
+        let steps = self.manifest_steps();
+        self.plan.steps.extend(steps.into_iter().chain(deployments));
+        Ok(())
+    }
+
+    fn prepare(&mut self, prepared: &mut State, steps: Vec<BatchStep>) -> Result<(), Rejection> {
+        *prepared = preview_batch(prepared, self.caller, &steps, self.now)?;
+        self.plan.steps.extend(steps);
+        Ok(())
+    }
+
+    /// Stores the diagnostics with their manifests, and reports those of submitted objects and new ones.
+    fn record_diagnostics(&mut self, namespace: &str, found: Diagnostics) {
+        let mut notes: BTreeMap<ObjectKey, (Option<String>, Vec<String>)> = BTreeMap::new();
+        for mut diagnostic in found.0 {
+            let Some(manifest) = self.manifests.get(&diagnostic.object) else { continue };
+            let text =
+                escape(format!("{}: {}", diagnostic.path, diagnostic.message).trim_start_matches(": "));
+            let (blocked, warnings) = notes.entry(diagnostic.object.clone()).or_default();
+            let is_new = if diagnostic.severity == Severity::Warning {
+                warnings.push(text.clone());
+                !manifest.warnings.contains(&text)
+            } else {
+                blocked.get_or_insert(text);
+                manifest.blocked.is_empty()
+            };
+            // Clients of the API write one object at a time, in any order, and a deletion is always possible.
+            diagnostic.severity = match diagnostic.severity {
+                _ if self.submitted.is_empty() => Severity::Warning,
+                Severity::Missing if self.write.stack.is_empty() => Severity::Warning,
+                Severity::Missing => Severity::Error,
+                other => other,
+            };
+            if self.submitted.contains(&diagnostic.object) || is_new && !self.submitted.is_empty() {
+                self.plan.diagnostics.0.push(diagnostic);
+            }
+        }
+        for (key, manifest) in self.manifests.iter_mut().filter(|(key, _)| key.namespace == namespace) {
+            let (blocked, warnings) = notes.remove(key).unwrap_or_default();
+            let blocked = blocked.unwrap_or_default();
+            if (&blocked, &warnings) != (&manifest.blocked, &manifest.warnings) {
+                *manifest = Arc::new(Manifest { blocked, warnings, ..Manifest::clone(manifest) });
+            }
+        }
+    }
+
+    fn settings_steps(
+        &self,
+        prepared: &State,
+        baseline: &State,
+        name: &str,
+        new: &Settings,
+    ) -> Vec<BatchStep> {
+        let former = baseline
+            .manifests_in(name)
+            .filter(|it| ["ResourceQuota", "LimitRange", "RoleBinding"].contains(&it.kind.as_str()));
+        let former = Vec::from_iter(former.map(|it| stored::parse(it)));
+        let old = Settings::new(&Context::new(name, baseline, &former), &mut Diagnostics::default());
+        let current = prepared.namespace_or_default(name);
+        let mut namespace = Box::new(Namespace::clone(&current));
+        new.update(&old, &mut namespace);
+        let action = match prepared.has_namespace(name) {
+            true => (*namespace != *current).then_some(NamespaceAction::Update(namespace)),
+            false => Some(NamespaceAction::Create(namespace)),
+        };
+        let mut steps = Vec::from_iter(
+            action.map(|action| self.step(Request::ChangeNamespace { name: name.into(), action })),
+        );
+        let revoked = old.roles.iter().filter(|(subject, _)| !new.roles.contains_key(subject));
+        let granted = new.roles.iter().filter(|(subject, role)| old.roles.get(subject) != Some(role));
+        for (subject, role) in revoked.chain(granted) {
+            let kind = if subject.0 == "User" { AccountKind::User } else { AccountKind::Group };
+            let (grant, name, is_revoked) =
+                (Grant::new(*role, name), subject.1.clone(), !new.roles.contains_key(subject));
+            let operation = if is_revoked {
+                AccountOperation::Revoke { kind, name, grant }
+            } else {
+                AccountOperation::Grant { kind, name, grant }
+            };
+            let request =
+                Request::ChangeAccounts(AccountAction::new(operation, &self.caller.identity, self.wall));
+            // The grant may have been revoked by other means.
+            steps.push(BatchStep { is_optional: is_revoked, ..self.step(request) });
+        }
+        steps
+    }
+
+    fn manifest_steps(&self) -> Vec<BatchStep> {
+        let mut changes: BTreeMap<(&str, bool), Vec<Manifest>> = BTreeMap::new();
+        let removed = self
+            .state
+            .manifests()
+            .filter(|it| !self.manifests.contains_key(&key_of(it)))
+            .map(|it| (it, false));
+        let changed =
+            self.manifests.iter().filter(|(key, it)| self.stored(key) != Some(it)).map(|(_, it)| (it, true));
+        for (manifest, is_put) in removed.chain(changed) {
+            changes.entry((&manifest.namespace, is_put)).or_default().push(Manifest::clone(manifest));
+        }
+        let steps = changes.into_iter().map(|((namespace, is_put), all)| {
+            let (put, remove) = if is_put { (all, Vec::new()) } else { (Vec::new(), all) };
+            self.step(Request::WriteManifests { namespace: namespace.into(), put, remove })
+        });
+        steps.collect()
+    }
+}

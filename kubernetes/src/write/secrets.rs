@@ -1,0 +1,98 @@
+//! Keeps Secrets write-only. Clients read a placeholder for each value, and writing it back to the same key keeps the
+//! value. Only Secrets that Helm creates can be read, because its release records contain them anyway.
+
+use super::Planner;
+use super::stored::LAST_APPLIED;
+use crate::json::{Json, object_mut, remove};
+use crate::object::{Object, ObjectKey};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use rswarm_control::PayloadId;
+use rswarm_control::model::Manifest;
+use serde_json::Value;
+
+/// Its length is a multiple of three, so that it also begins the base64 of a placeholder.
+const PLACEHOLDER: &str = "rswarm-write-only:";
+/// Precedes a payload's ID in a plan file. It is not valid base64.
+const UPLOADED: &str = "payload:";
+const HELM_RECORD_TYPE: &str = "helm.sh/release.v1";
+
+pub(super) fn is_helm_record(object: &Object) -> bool {
+    object.kind() == "Secret" && object.0["type"] == HELM_RECORD_TYPE
+}
+
+pub(super) fn is_from_helm(object: &Object) -> bool {
+    let is_annotated =
+        ["meta.helm.sh/release-name", "helm.sh/hook"].iter().any(|it| object.annotation(it).is_some());
+    is_helm_record(object) || object.kind() == "Secret" && is_annotated
+}
+
+/// Replaces the values of a Secret with placeholders.
+pub(super) fn redact(secret: &mut Value, object: &ObjectKey) {
+    for field in ["data", "stringData"] {
+        for (key, value) in entries_mut(secret, field) {
+            *value = placeholder(object, key).into();
+        }
+    }
+}
+
+/// Removes the values from the copy of a Secret that kubectl keeps in an annotation.
+pub(super) fn redact_last_applied(secret: &mut Object) {
+    let Some(copy) = secret.annotation(LAST_APPLIED).map(str::parse::<Value>) else { return };
+    let key = secret.key();
+    let annotations = object_mut(object_mut(&mut secret.0, "metadata"), "annotations");
+    remove(annotations, LAST_APPLIED);
+    if let Ok(mut copy) = copy {
+        redact(&mut copy, &key);
+        annotations[LAST_APPLIED] = format!("{copy}\n").into();
+    }
+}
+
+/// Whether an object contains a placeholder outside its metadata.
+pub(super) fn has_placeholder(object: &Object) -> bool {
+    let mut fields = object.0.entries().filter(|(name, _)| *name != "metadata").map(|(_, it)| it.to_string());
+    fields.any(|it| it.contains(PLACEHOLDER) || it.contains(&BASE64_STANDARD.encode(PLACEHOLDER)))
+}
+
+/// Replaces the values of a Secret with references, for a plan file.
+pub(super) fn refer_to_payloads(secret: &mut Object, manifest: &Manifest) {
+    for (key, value) in entries_mut(&mut secret.0, "data") {
+        *value = manifest.values.get(key).map(|id| format!("{UPLOADED}{id}")).into();
+    }
+}
+
+impl Planner<'_> {
+    /// Fills in the values that a submitted Secret keeps or refers to.
+    pub(super) fn resolve_values(&mut self, secret: &mut Object, old: Option<&Object>) {
+        let object = secret.key();
+        for (key, value) in old.iter().flat_map(|it| it.0["data"].entries()) {
+            let plain = secret.0["stringData"].get(key);
+            if plain
+                .or(secret.0["data"].get(key))
+                .is_some_and(|it| self.write.keeps_secrets || *it == placeholder(&object, key))
+            {
+                remove(object_mut(&mut secret.0, "stringData"), key);
+                object_mut(&mut secret.0, "data")[key] = value.clone();
+            }
+        }
+        let state = self.state;
+        for (key, value) in entries_mut(&mut secret.0, "data") {
+            let id = value.text().strip_prefix(UPLOADED).filter(|_| self.write.is_saved);
+            let payload = id.and_then(|it| it.parse::<PayloadId>().ok()).and_then(|id| state.payload(id));
+            // IDs can be guessed, so a reference must be to the key's own value or to the caller's upload.
+            let own = self.stored(&object).and_then(|it| it.values.get(key));
+            if let Some(payload) =
+                payload.filter(|it| own == Some(&it.id) || self.payload(&it.bytes.0) == Ok(it.id))
+            {
+                *value = BASE64_STANDARD.encode(&payload.bytes.0).into();
+            }
+        }
+    }
+}
+
+fn placeholder(object: &ObjectKey, key: &str) -> String {
+    BASE64_STANDARD.encode(format!("{PLACEHOLDER}{}/{}/{key}", object.namespace, object.name))
+}
+
+fn entries_mut<'a>(parent: &'a mut Value, field: &str) -> impl Iterator<Item = (&'a String, &'a mut Value)> {
+    parent.get_mut(field).and_then(Value::as_object_mut).into_iter().flatten()
+}

@@ -1,0 +1,114 @@
+//! Converts between objects and their stored form, which keeps the values of ConfigMaps and Secrets in payloads.
+
+use super::{key_of, secrets};
+use crate::json::{Json, items_mut, object_mut, remove};
+use crate::object::Object;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use rswarm_control::hidden::REDACTED;
+use rswarm_control::model::Manifest;
+use rswarm_control::state::State;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+pub(super) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+/// An object as the caller of this view reads it, without a status.
+pub fn stored_object(view: &State, manifest: &Manifest) -> Object {
+    let mut object = with_values(view, manifest);
+    if manifest.kind == "Secret" && !manifest.is_readable {
+        secrets::redact(&mut object.0, &key_of(manifest));
+    }
+    let has_spec = !object.0["spec"].is_null();
+    let metadata = object_mut(&mut object.0, "metadata");
+    metadata["resourceVersion"] = manifest.version.to_string().into();
+    metadata["creationTimestamp"] = jiff::Timestamp::from_second((manifest.created_at.0 / 1000) as i64)
+        .ok()
+        .map(|it| it.to_string())
+        .into();
+    if has_spec {
+        metadata["generation"] = manifest.generation.into();
+    }
+    object
+}
+
+pub(super) fn parse(manifest: &Manifest) -> Object {
+    Object(manifest.json.parse().unwrap_or_default())
+}
+
+/// The object with all its values.
+pub(super) fn with_values(state: &State, manifest: &Manifest) -> Object {
+    let mut object = parse(manifest);
+    for (key, value, is_base64) in values_mut(&mut object) {
+        if let Some(payload) = manifest.values.get(key).and_then(|id| state.payload(*id)) {
+            let bytes = &payload.bytes.0;
+            *value = if is_base64 {
+                BASE64_STANDARD.encode(bytes).into()
+            } else {
+                String::from_utf8_lossy(bytes).into()
+            };
+        }
+    }
+    object
+}
+
+/// Empties the values of a ConfigMap or Secret, and returns them.
+pub(super) fn take_values(object: &mut Object) -> Vec<(String, Vec<u8>)> {
+    let taken = values_mut(object).map(|(key, value, is_base64)| {
+        let value = std::mem::replace(value, "".into());
+        (
+            key.clone(),
+            if is_base64 {
+                BASE64_STANDARD.decode(value.text()).unwrap_or_default()
+            } else {
+                value.text().into()
+            },
+        )
+    });
+    taken.collect()
+}
+
+/// The JSON for viewers; empty if it is the same.
+pub(super) fn masked_json(value: &Value) -> String {
+    let mut masked = value.clone();
+    mask(&mut masked);
+    if masked == *value { String::new() } else { masked.to_string() }
+}
+
+/// 32 hexadecimal digits.
+pub(super) fn hash(text: &str) -> String {
+    Sha256::digest(text).iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn values_mut(object: &mut Object) -> impl Iterator<Item = (&String, &mut Value, bool)> {
+    let is_secret = object.kind() == "Secret";
+    let has_values = is_secret || object.kind() == "ConfigMap";
+    let fields = object.0.as_object_mut().filter(|_| has_values).into_iter().flatten();
+    fields.filter(|(name, _)| ["data", "binaryData"].contains(&name.as_str())).flat_map(
+        move |(name, values)| {
+            values
+                .as_object_mut()
+                .into_iter()
+                .flatten()
+                .map(move |(key, value)| (key, value, is_secret || name != "data"))
+        },
+    )
+}
+
+fn mask(value: &mut Value) {
+    for key in [LAST_APPLIED, "mountOptions", "volumeAttributes", "parameters"] {
+        remove(value, key);
+    }
+    for list in ["env", "httpHeaders"] {
+        items_mut(value, list)
+            .iter_mut()
+            .filter_map(|it| it.get_mut("value"))
+            .for_each(|it| *it = REDACTED.into());
+    }
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(mask),
+        Value::Object(entries) => {
+            entries.iter_mut().filter(|(key, _)| *key != "data").for_each(|(_, it)| mask(it))
+        }
+        _ => {}
+    }
+}
