@@ -1,6 +1,7 @@
 //! The commands for users, roles, API tokens and logins.
 
 pub mod auth;
+pub mod kubeconfig;
 mod login;
 mod oidc;
 pub mod role;

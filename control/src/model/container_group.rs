@@ -233,14 +233,17 @@ impl Task {
         }
     }
 
-    /// Describes the container with the most restarts in place, if there were any.
+    /// Describes the container with the most restarts in place, preferring those that have not completed.
     pub fn describe_restarts(&self) -> Option<String> {
-        let (spec, status) = self.container_statuses().max_by_key(|(_, status)| status.restarts)?;
+        let (spec, status) = self
+            .container_statuses()
+            .max_by_key(|(_, it)| (it.restarts > 0 && it.state != ContainerState::Exited, it.restarts))?;
         let times = match status.restarts {
             0 => return None,
             1 => "once".to_owned(),
             count => format!("{count} times"),
         };
-        Some(format!("container {} was restarted {times}: {}", spec.name, status.last_exit))
+        let link = if status.state == ContainerState::Exited { ", and finally" } else { "" };
+        Some(format!("container {} was restarted {times}{link}: {}", spec.name, status.last_exit))
     }
 }

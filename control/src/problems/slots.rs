@@ -208,7 +208,9 @@ impl<'a> SlotInspector<'a> {
     /// The problem of a task with a container that waits for its restart in place, or was restarted again just now.
     fn restart_problem(&self, task: &Task, is_down: bool) -> Option<SlotProblem> {
         let is_recent = self.now.since(task.status.last_restart_at?) < STABLE_UPTIME;
-        let is_looping = is_recent && task.container_restarts() as usize >= CRASH_LOOP_THRESHOLD.0;
+        let mut live =
+            task.status.containers.iter().filter(|it| it.state != crate::model::ContainerState::Exited);
+        let is_looping = is_recent && live.any(|it| it.restarts as usize >= CRASH_LOOP_THRESHOLD.0);
         let why = match task.reason() {
             _ if is_looping => task.describe_restarts()?,
             Some(TaskReason::Restarting) => task.status_text(),

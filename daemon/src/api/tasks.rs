@@ -1,12 +1,12 @@
 //! Requests about running tasks: the leader finds the task, and relays between the client and the task's
 //! node.
 
-use super::control::{Control, rejected};
+use super::control::{Control, rejected, request_id};
 use crate::rpc::dial::Purpose;
 use crate::rpc::{Reply, Stream};
 use futures_util::{StreamExt, stream};
 use rswarm_control::access::Action;
-use rswarm_control::admission::{find_running_task, find_started_task};
+use rswarm_control::admission::{self, find_running_task, find_started_task};
 use rswarm_control::model::{Observed, Task, split_container_name};
 use rswarm_control::{host_access, image_access};
 use rswarm_proto::v1 as pb;
@@ -105,6 +105,18 @@ impl pb::tasks_server::Tasks for Control {
         let output = found.agent.enter(stream::iter([first]).chain(rest)).await;
         let output = output.map_err(|status| found.with_node_name(status))?;
         Ok(Response::new(Box::pin(output.into_inner())))
+    }
+
+    async fn evict(&self, request: Request<pb::EvictTaskRequest>) -> Reply<pb::EvictTaskResponse> {
+        /// A drain evicts concurrently, and each eviction must see the budget that the previous one has left.
+        static EVICTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let id = request_id(&request)?;
+        let pb::EvictTaskRequest { task, respects_budget } = request.into_inner();
+        let task = find_running_task(&*self.read_linearizable().await?, &task).map_err(rejected)?;
+        let (service, task) = (task.service.to_string(), task.id);
+        let _guard = EVICTING.lock().await;
+        self.commit(id, admission::Request::EvictTask { service, task, respects_budget }).await?;
+        Ok(Response::new(pb::EvictTaskResponse {}))
     }
 
     async fn ask(&self, request: Request<pb::TaskActionRequest>) -> Reply<pb::TaskActionResponse> {

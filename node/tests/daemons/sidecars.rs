@@ -82,7 +82,7 @@ fn containers_start_in_order_and_restart_alone() {
         let namespace = |name| std::fs::read_link(format!("/proc/{}/ns/{kind}", pid(&node, name)?)).ok();
         assert_eq!(namespace("db").expect("it is running"), namespace("proxy").expect("it is running"));
     }
-    shows(&node, "logs --container proxy shop_db", ":9911");
+    shows(&node, "logs --container proxy shop_db", " 9911");
     run(&node, "exec --container proxy shop_db.1 /rswarm --version").success();
     run(&node, "logs --container nope shop_db").rejected(1, &["db, setup, proxy"]);
     run(&node, "stack rm shop").success();

@@ -1,0 +1,52 @@
+//! Deletes or evicts a Pod that belongs to a workload: its task stops, and the service replaces it.
+
+use super::target;
+use crate::call::Call;
+use crate::error::{ApiError, Result};
+use crate::response::{self, Response};
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Method, StatusCode};
+use rswarm_control::access::Action;
+use rswarm_kubernetes::json::Json as _;
+use rswarm_proto::v1 as pb;
+use tonic::Code;
+
+/// Returns `None` for a stored Pod, after turning the request into a plain deletion.
+pub(super) async fn serve(call: &mut Call) -> Result<Option<Response>> {
+    let (state, body, is_eviction) = (call.view().await?, call.json()?, call.method == Method::POST);
+    let options = if is_eviction { &body["deleteOptions"] } else { &body };
+    if state.manifest(target::namespace(call), "Pod", &call.target.name).is_some() {
+        (call.method, call.body) = (Method::DELETE, options.to_string().into());
+        call.headers.insert(CONTENT_TYPE, HeaderValue::from_static(response::JSON));
+        call.target.subresource.clear();
+        return Ok(None);
+    }
+    let (task, pod) = (target::find_task(call, &state)?, target::find_object(call, &state, "Pod")?);
+    if let Some((key, _)) =
+        options["preconditions"].entries().find(|(key, it)| !it.is_null() && pod.0["metadata"][*key] != **it)
+    {
+        return Err(ApiError::new(
+            StatusCode::CONFLICT,
+            format!("precondition failed: the pod has another {key}"),
+        ));
+    }
+    call.caller.require(Action::SignalTask, target::namespace(call))?;
+    if !call.is_dry_run() && options["dryRun"].items().is_empty() {
+        let request = pb::EvictTaskRequest { task: task.id.to_string(), respects_budget: is_eviction };
+        call.client.tasks.evict(request).await.map_err(|status| match status.code() {
+            // `kubectl drain` retries after this status.
+            Code::FailedPrecondition if is_eviction => {
+                ApiError::new(StatusCode::TOO_MANY_REQUESTS, status.message())
+            }
+            _ => status.into(),
+        })?;
+    }
+    if options["gracePeriodSeconds"].is_u64() {
+        call.warnings.push("gracePeriodSeconds is ignored; the pod's own grace period applies".into());
+    }
+    Ok(Some(if is_eviction {
+        response::success(StatusCode::CREATED)
+    } else {
+        response::json(StatusCode::OK, &pod.0)
+    }))
+}

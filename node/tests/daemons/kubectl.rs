@@ -1,0 +1,120 @@
+//! Unmodified kubectl against the Kubernetes API.
+
+use crate::sandbox::{CommandOutput, Node, Sandbox, cluster};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+const WEB: &str = "
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      containers:
+      - {name: web, image: rswarm/demo, args: [--port, '8080']}
+      - {name: proxy, image: rswarm/demo, args: [--port, '9911', --no-echo, --print-every, 100ms]}
+";
+
+/// Whether a program is installed. If not, the test counts as skipped.
+pub fn has_program(name: &str) -> bool {
+    let is_installed =
+        std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).any(|it| it.join(name).exists());
+    if !is_installed {
+        rswarm_testing::skip_missing_program!("{name} is not installed");
+    }
+    is_installed
+}
+
+/// A user of Kubernetes clients, with a home directory and a kubeconfig.
+pub struct KubeUser<'a> {
+    node: &'a Node<'a>,
+    pub home: PathBuf,
+}
+
+impl<'a> KubeUser<'a> {
+    /// Opens `api-addr`, and creates a token with this role in all namespaces.
+    pub fn new(node: &'a Node<'a>, role: &str) -> Self {
+        node.rswarm(&["update", "--api-addr", ":2378"]).success();
+        let home = node.sandbox.path(role);
+        std::fs::create_dir_all(&home).expect("the sandbox is writable");
+        let user = Self { node, home };
+        user.write("kubeconfig", &node.rswarm(&["kubeconfig", "--role", role]).success());
+        user
+    }
+
+    pub fn write(&self, file: &str, text: &str) {
+        std::fs::write(self.home.join(file), text).expect("the sandbox is writable");
+    }
+
+    /// Runs a Bash script in the home directory and in the sandbox's network, for at most a minute.
+    pub fn run(&self, script: &str) -> CommandOutput {
+        let mut command = Command::new("timeout");
+        command.args(["60", "bash", "-ec", script]).current_dir(&self.home).stdin(Stdio::null()).env_clear();
+        command.env("HOME", &self.home).env("KUBECONFIG", self.home.join("kubeconfig"));
+        command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
+        let output = self.node.sandbox.inside(async |_| command.output()).expect("the shell runs");
+        let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
+        CommandOutput { argv: vec![script.into()], code: output.status.code().unwrap_or(-1), out, err }
+    }
+
+    /// Runs a script, which must succeed and print `text`.
+    #[track_caller]
+    pub fn expect(&self, script: &str, text: &str) {
+        let output = self.run(script);
+        assert!(output.code == 0 && output.out.contains(text), "expected {text:?}: {output}");
+    }
+}
+
+#[test]
+fn kubectl_deploys_inspects_and_enters_a_workload() {
+    let Some(sandbox) = has_program("kubectl").then(Sandbox::open).flatten() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
+    let admin = KubeUser::new(&nodes[0], "admin");
+    admin.write("web.yaml", WEB);
+    let forward = r"kubectl port-forward deploy/web 18080:8080 >forward 2>&1 & trap 'kill $!' EXIT
+        until grep -q Forwarding forward; do sleep .05; done
+        for _ in 1 2; do exec 3<>/dev/tcp/127.0.0.1/18080; printf 'GET /healthz HTTP/1.0\r\n\r\n' >&3; grep -c '200 OK' <&3; done";
+    for (script, text) in [
+        ("kubectl version", "Server Version"),
+        ("kubectl cluster-info", "is running"),
+        ("kubectl apply -f web.yaml; kubectl rollout status deploy/web", "successfully rolled out"),
+        ("kubectl apply -f web.yaml", "unchanged"),
+        ("kubectl get pods", "2/2"),
+        ("kubectl describe deploy/web", "2 available"),
+        ("kubectl logs -f deploy/web -c proxy | head -20", " 9911"),
+        (
+            "kubectl exec deploy/web -c proxy -- /rswarm demo --fail-at-start --exit-code 7 || echo code $?",
+            "code 7",
+        ),
+        (forward, "1\n1\n"),
+        ("kubectl top pods", "web-"),
+        ("kubectl top nodes", "Mi"),
+        (
+            "kubectl scale deploy/web --replicas 1; kubectl rollout restart deploy/web; kubectl rollout status deploy/web",
+            "successfully",
+        ),
+        ("kubectl rollout undo deploy/web; kubectl rollout status deploy/web", "rolled back"),
+        ("kubectl delete pods -l app=web; kubectl rollout status deploy/web", "deleted"),
+        ("kubectl label nodes --all disk=ssd; kubectl get nodes -l disk=ssd -o name", "labeled\nnode/"),
+    ] {
+        admin.expect(script, text);
+    }
+    let viewer = KubeUser::new(&nodes[0], "viewer");
+    for script in [
+        "exec deploy/web -- /rswarm",
+        "delete pods --all",
+        "port-forward deploy/web 8080",
+        "label nodes --all a=b",
+    ] {
+        viewer.run(&format!("kubectl {script}")).rejected(1, &["role"]);
+    }
+    admin.expect("kubectl drain -l disk=ssd; kubectl get nodes", "SchedulingDisabled");
+    admin.expect(
+        "kubectl uncordon -l disk=ssd; kubectl rollout status deploy/web; kubectl delete -f web.yaml",
+        "deleted",
+    );
+}
