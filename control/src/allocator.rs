@@ -72,7 +72,11 @@ fn reclaim_static_addresses(builder: &mut PlanBuilder, task: &Task, fixed: &BTre
     for (network, address) in fixed {
         let Some(Owner::Task(holder)) = builder.state().address_owner(*network, *address) else { continue };
         let Some(holder) = builder.state().task(holder).cloned() else { continue };
-        if builder.state().is_lost(&holder) && !builder.state().keeps_slot(&holder) {
+        if holder.node.is_none() && !holder.is_wanted() {
+            // The reaper would do this only after allocation, and might then remove the record of a slot's address.
+            let message = "canceled before it was scheduled".into();
+            builder.propose(Change::EndTask { task: holder.id, observed: Observed::Shutdown, message });
+        } else if builder.state().is_lost(&holder) && !builder.state().keeps_slot(&holder) {
             let message = format!(
                 "its node is lost, and {} needs its address",
                 describe_for(&holder.service_name, "task", &task.name())

@@ -46,7 +46,7 @@ pub fn evaluate_policy(
     if !is_closed(network.isolated, allow) {
         return PolicyDecision::Open;
     }
-    let entry = allow.iter().find(|entry| entry.from == from && entry.allows_port(port, protocol));
+    let entry = allow.iter().find(|entry| entry.allows_client(from) && entry.allows_port(port, protocol));
     entry.map_or(PolicyDecision::Missing { isolated: network.isolated }, |entry| {
         PolicyDecision::Allowed(entry.clone())
     })
@@ -80,7 +80,7 @@ pub fn compute_reachability<'a>(
     let common = from.spec.task.networks.iter().filter(|id| to.spec.task.networks.contains(id));
     let judged = common
         .filter_map(|id| network(*id))
-        .map(|network| (network.id, evaluate_policy(network, &from.spec.name, to, port, protocol)));
+        .map(|network| (network.id, evaluate_policy(network, from.workload_name(), to, port, protocol)));
     let published = to.endpoint.ports.iter().filter(|p| p.target == port && p.protocol == protocol);
     Reachability {
         networks: judged.collect(),

@@ -14,6 +14,10 @@ pub(crate) fn check_spec_supported(
     let allow = &spec.endpoint.allow;
     if !allow.is_empty() && before.is_none_or(|before| before.endpoint.allow != *allow) {
         check_network_policies(state)?;
+        if allow.iter().any(|entry| entry.is_pattern()) {
+            has_level(state, level::QUALIFIED_NAMES)?;
+            require_on_all_nodes(state, level::QUALIFIED_NAMES, "support patterns in allow lists")?;
+        }
     }
     let aliases = &spec.endpoint.aliases;
     if !aliases.is_empty() && before.is_none_or(|before| before.endpoint.aliases != *aliases) {

@@ -175,6 +175,8 @@ pub struct Service {
     pub draining: Vec<Ipv4Addr>,
     /// The services that may connect to its tasks.
     pub access: Access,
+    /// Further names by which an [`AllowRule`] can refer to it.
+    pub groups: Vec<String>,
     /// The weight of a canary.
     pub split: Option<Split>,
     /// Its named endpoints, by lowercase name. They take precedence over its name and aliases.
@@ -220,6 +222,7 @@ impl Service {
             backends: Vec::new(),
             draining: Vec::new(),
             access: Access::Open,
+            groups: Vec::new(),
             split: None,
             named: BTreeMap::new(),
         }

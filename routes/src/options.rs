@@ -8,11 +8,12 @@ use crate::{
 use std::collections::BTreeMap;
 
 /// The names of all options.
-pub const OPTION_NAMES: [&str; 17] = [
+pub const OPTION_NAMES: [&str; 18] = [
     "allow",
     "basic-auth",
     "burst",
     "compress",
+    "exact-path",
     "forward-auth",
     "forward-auth-header",
     "header",
@@ -63,6 +64,10 @@ pub fn apply(options: &[String], route: &mut Route) -> Result<(), String> {
     }
     middlewares
         .extend((options.parse_one("compress", parse_flag)? == Some(true)).then_some(Middleware::Compress));
+    if options.parse_one("exact-path", parse_flag)? == Some(true) {
+        let path = Some(route.rule.path.path.as_str()).filter(|path| !path.is_empty());
+        route.rule.path = crate::PathRule::new(path.unwrap_or("/"), crate::PathMatch::Exact);
+    }
     route.middlewares.extend(middlewares);
     route.timeouts.response = options.parse_one("timeout", units::parse_duration)?;
     route.timeouts.idle = options.parse_one("idle-timeout", units::parse_duration)?;

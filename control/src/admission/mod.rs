@@ -6,10 +6,12 @@
 mod addresses;
 mod api_socket;
 mod attachment;
+mod audit;
 mod author;
 mod authorization;
 mod autoscale;
 mod backup;
+mod batch;
 mod cluster;
 mod containers;
 mod content;
@@ -18,8 +20,10 @@ pub(crate) mod cron_recovery;
 mod data_guard;
 mod defaults;
 mod dependencies;
+mod eviction;
 mod files;
 mod http;
+mod manifests;
 mod names;
 mod namespace;
 mod network;
@@ -52,9 +56,11 @@ pub(crate) use crate::rejection::no_cluster_error;
 pub use crate::state::RequestResult;
 pub use crate::support::has_level;
 pub use attachment::NetworkRef;
+pub use audit::record_write;
 pub use author::is_verified_author;
 pub use authorization::{admit_as, authorize};
 pub use backup::BackupAction;
+pub use batch::{BatchStep, preview_batch};
 pub use cluster::{ClusterInit, bootstrap_ids, init};
 pub use cron::{CronAction, apply_cron_defaults};
 pub(crate) use cron::{check_run, queue_run};
@@ -129,6 +135,8 @@ pub enum Request {
     ChangeCronJob { name: String, action: CronAction, now: WallTime },
     /// Move the tasks of these services, or of all, to the nodes on which they would be placed now.
     Rebalance { services: Vec<String> },
+    /// Stops a task, which its service then replaces.
+    EvictTask { service: String, task: crate::ids::TaskId, respects_budget: bool },
     /// Remove a service.
     RemoveService { service: String },
     /// Remove a service and shorten its tasks' stop grace period, even if it was already removed.
@@ -139,6 +147,14 @@ pub enum Request {
     RollbackSet { owner: String, to: Option<u64> },
     /// Remove all objects of an owner, with their releases. Volumes stay.
     RemoveSet { owner: String },
+    /// Take several steps atomically. A batch cannot be wrapped in another request.
+    Batch(Vec<BatchStep>),
+    /// Store and remove Kubernetes objects of one namespace, each if it still has its version.
+    WriteManifests {
+        namespace: String,
+        put: Vec<crate::model::Manifest>,
+        remove: Vec<crate::model::Manifest>,
+    },
     /// Create a network.
     CreateNetwork(NetworkSpec),
     /// Change whether a network isolates its services from each other.
@@ -195,6 +211,9 @@ pub enum Request {
 /// Validates a request and returns its changes. They are proposed together; if they turn out to be stale, the caller
 /// retries.
 pub fn admit(state: &State, request: &Request, now: Timestamp) -> AdmissionResult {
+    if let Request::Batch(steps) = request {
+        return batch::admit(state, &crate::access::Caller::root(), None, steps, now);
+    }
     let (mut changes, response) = dispatch_request(state, request, request.data_policy(), now)?;
     changes.extend(strategy::check(state, &changes, now)?);
     autoscale::check(state, &changes, now)?;
@@ -244,6 +263,9 @@ fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: T
         Request::RollbackService { service, to } => pending::rollback(state, service, *to),
         Request::PauseUpdate { service, pause } => service::pause(state, service, *pause),
         Request::PromoteCanary { service } => strategy::promote(state, service, now),
+        Request::EvictTask { service, task, respects_budget } => {
+            Ok((eviction::evict(state, service, *task, *respects_budget)?, RequestResult::Done))
+        }
         Request::Rebalance { services } => rebalance::admit(state, services, now),
         Request::By { author, request } => {
             let (mut changes, response) = dispatch_request(state, request, policy, now)?;
@@ -255,6 +277,8 @@ fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: T
         Request::ApplySet(set) => set::apply(state, set, policy, now),
         Request::RollbackSet { owner, to } => set::rollback(state, owner, *to, now),
         Request::RemoveSet { owner } => set::remove(state, owner, now),
+        Request::Batch(_) => validate::invalid("a batch cannot be part of another request"),
+        Request::WriteManifests { namespace, put, remove } => manifests::write(state, namespace, put, remove),
         Request::CreateNetwork(spec) => network::create(state, spec, now),
         Request::UpdateNetwork { network, isolated } => network::update(state, network, *isolated),
         Request::ReplaceDefaultNetwork { network, subnet } => {

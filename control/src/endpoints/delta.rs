@@ -504,6 +504,7 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
         is_autoscaled: false,
         wake_timeout: None,
         named: Vec::new(),
+        run_of: service.run_of.clone(),
     };
     match part {
         DirectoryPart::Nodes => None,

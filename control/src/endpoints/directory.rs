@@ -99,6 +99,8 @@ pub struct ServiceAccess {
     pub is_autoscaled: bool,
     /// How long a request that finds no task waits for one, if the service scales from zero.
     pub wake_timeout: Option<Duration>,
+    /// The name of the cron job, if it is one of its runs.
+    pub run_of: Option<String>,
     /// Its named endpoints; only in a network's part.
     pub named: Vec<NamedEntry>,
 }
@@ -252,6 +254,7 @@ impl EndpointDirectory {
                 stack: reached.discovery.stack.clone(),
                 split: reached.split,
                 named: reached.named.clone(),
+                run_of: reached.run_of.clone(),
             }
         };
         section.services.iter().map(entry).collect()

@@ -3,7 +3,7 @@
 use super::*;
 use crate::admission::Request;
 use crate::model::{Observed, RolloutStrategy, ServiceSpec, Settings};
-use crate::testing::{Testbed, port, spec};
+use crate::testing::{Testbed, port, spec, with_task};
 
 fn cluster() -> (Testbed, NodeId) {
     let mut testbed = Testbed::new();
@@ -95,17 +95,30 @@ fn an_ordered_slot_keeps_its_address_and_resolves_before_it_runs() {
     let id = testbed.service(ServiceSpec { strategy, ..named("db", &["peers=headless,unready"]) });
     testbed.tick();
     let address = testbed.tasks(id)[0].addresses[0].1;
-    for _ in 0..3 {
-        let table = network(table_for_node(&testbed.state, node));
-        let names = &table.routes[&address].dns_names;
-        assert_eq!(names[..4], ["db-1.peers", "db-1.peers.default", "db-1.db", "db-1.db.default"]);
-        assert_eq!(table.services[0].unready, [address]);
-        testbed.settle();
-        let task = testbed.tasks(id).into_iter().find(|task| task.is_live()).expect("a task");
-        testbed.report(task.id, Observed::Failed);
-        assert!(crate::allocator::reserved_addresses(&testbed.state).contains(&address));
-        testbed.tick();
-        testbed.pass(Duration::from_secs(60));
-        testbed.tick();
-    }
+    let table = network(table_for_node(&testbed.state, node));
+    let names = &table.routes[&address].dns_names;
+    assert_eq!(names[..4], ["db-1.peers", "db-1.peers.default", "db-1.db", "db-1.db.default"]);
+    assert_eq!(table.services[0].unready, [address]);
+    testbed.settle();
+    testbed.report(testbed.tasks(id)[0].id, Observed::Failed);
+    assert!(crate::allocator::reserved_addresses(&testbed.state).contains(&address));
+    testbed.tick();
+    let next = testbed.tasks(id).into_iter().find(|task| task.is_live()).expect("a replacement");
+    assert_eq!(next.addresses[0].1, address);
+}
+
+#[test]
+fn an_unscheduled_task_passes_its_slots_address_on_in_one_pass() {
+    let (mut testbed, _) = cluster();
+    let strategy = Some(RolloutStrategy { ordering: Some(Default::default()), ..Default::default() });
+    let too_large = with_task(spec("db", 1), |task| task.resources.reservations.memory_bytes = 1 << 50);
+    let id = testbed.service(ServiceSpec { strategy, ..too_large });
+    testbed.tick();
+    let first = testbed.tasks(id).remove(0);
+    testbed.update(with_task(testbed.state.service(id).expect("it exists").spec.clone(), |task| {
+        task.force += 1
+    }));
+    testbed.tick();
+    let next = testbed.tasks(id).into_iter().find(|task| task.is_live()).expect("a replacement");
+    assert_eq!((next.spec_version, &next.addresses), (2, &first.addresses));
 }

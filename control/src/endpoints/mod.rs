@@ -102,6 +102,8 @@ pub struct ServiceEntry {
     pub stack: String,
     /// How new connections are divided between a canary and the other tasks.
     pub split: Option<TrafficSplit>,
+    /// The name of the cron job, if it is one of its runs.
+    pub run_of: Option<String>,
     /// Its named endpoints.
     pub named: Vec<NamedEntry>,
     /// Addresses of live tasks that are not ready; only if a named endpoint includes them.

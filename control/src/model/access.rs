@@ -1,6 +1,6 @@
 //! Allow lists: which services may open connections to the tasks of a service.
 
-use super::{Protocol, local_name};
+use super::{Protocol, QualifiedName, local_name, sibling};
 use crate::spelling::sanitize_for_display;
 use std::fmt;
 use std::str::FromStr;
@@ -22,6 +22,39 @@ declare! {
 pub struct ParseAllowError(String);
 
 impl Allow {
+    /// The client name for all services of a namespace.
+    pub const NAMESPACE: &str = "*";
+    /// The client name for all services of all namespaces.
+    pub const EVERYONE: &str = "**";
+    /// The client name that matches nothing, for a list that is closed to all.
+    pub const NOBODY: &str = "(none)";
+    /// Maximum number of entries in an allow list.
+    pub const LIST_MAX: usize = 128;
+
+    /// Whether the entry has one of the special client names.
+    pub fn is_pattern(&self) -> bool {
+        [Self::NAMESPACE, Self::EVERYONE, Self::NOBODY].contains(&local_name(&self.from))
+    }
+
+    /// The stored name of the client, or one of its [groups](Self::groups_of).
+    pub fn client(&self) -> &str {
+        if local_name(&self.from) == Self::EVERYONE {
+            Self::EVERYONE
+        } else {
+            QualifiedName::normalize(&self.from)
+        }
+    }
+
+    /// The patterns that match a service.
+    pub fn groups_of(service: &str) -> [String; 2] {
+        [sibling(service, Self::NAMESPACE), Self::EVERYONE.to_owned()]
+    }
+
+    /// Whether the entry matches the service or cron job with this name.
+    pub fn allows_client(&self, name: &str) -> bool {
+        self.client() == name || Self::groups_of(name).iter().any(|group| group == self.client())
+    }
+
     /// Whether the entry allows connections to this port.
     pub fn allows_port(&self, port: u16, protocol: Protocol) -> bool {
         self.port.is_none_or(|allowed| allowed == (port, protocol))

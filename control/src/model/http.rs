@@ -193,7 +193,8 @@ impl FromStr for HttpRoute {
         };
         let options = options.iter().map(|option| option.trim().to_owned()).collect();
         let route = Self { address: address.to_owned(), port, options };
-        let rule = route.to_gateway_route()?.rule;
+        route.to_gateway_route()?;
+        let rule = route.route_without_options()?.rule;
         Ok(Self { address: format!("{}{rule}", route.scheme()), ..route })
     }
 }

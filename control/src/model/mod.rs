@@ -23,6 +23,7 @@ mod http;
 mod identity;
 mod image_volumes;
 pub mod legacy;
+mod manifest;
 pub(crate) mod matching;
 mod name;
 mod named_endpoint;
@@ -90,6 +91,7 @@ pub use http::{
 };
 pub use identity::{AccessRole, Grant, Identity, IdentityKind};
 pub use image_volumes::{image_volume_paths, is_generated_volume_name};
+pub use manifest::{Manifest, TemplateRevision};
 pub use name::*;
 pub use named_endpoint::{EndpointKind, InvalidEndpoint, NamedEndpoint};
 pub use namespace::*;
@@ -148,6 +150,7 @@ macro_rules! each_declared {
             Canary CanaryConfig CanaryPhase RolloutStrategy SlotOrdering StableRevision UpdateOptions
             Schedule CronJob CronRun CronRunState CronSpec Overlap
             FieldFile GrpcProbe LifecycleHook ScratchMount TaskField
+            Manifest TemplateRevision
             Autoscale AutoscalePolicy ScaleDecision
             BackupPolicy BackupRepository
             BackupResult BackupRun BackupSpec BackupVerification Consistency Retention StoredSnapshot

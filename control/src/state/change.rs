@@ -103,6 +103,10 @@ declare! {
         SetSync { name: String, version: u64, sync: Option<Box<crate::model::GitSync>> } [level 7],
         /// Creates, updates or removes a namespace; the version is 0 if there was none.
         SetNamespace { name: String, version: u64, namespace: Option<Box<Namespace>> } [level 7],
+        /// Stores a Kubernetes object. Its version is that of the object that it replaces, or 0.
+        PutManifest(manifest: Box<crate::model::Manifest>) [level 7],
+        /// Removes a Kubernetes object.
+        RemoveManifest { namespace: String, kind: String, name: String, version: u64 } [level 7],
         /// Advances a namespace's sequence, so that concurrent requests are checked against its quotas in log order.
         TouchNamespace { name: String, sequence: u64 } [level 7],
         /// Creates, updates or removes a user, group or API token; the version is 0 if there was none.
@@ -277,6 +281,38 @@ declare! {
 values!(Object, RequestId);
 
 impl Change {
+    /// The expected version of an object that an earlier change in the same entry has modified.
+    pub(crate) const THIS_ENTRY: u64 = u64::MAX;
+
+    /// A copy that expects version `new`, if this change expects `old`. Covers the changes that batches contain.
+    pub(crate) fn with_expected_version(&self, old: u64, new: u64) -> Option<Self> {
+        macro_rules! expected {
+            ($change:expr) => {
+                match $change {
+                    Self::UpdateService { version, .. }
+                    | Self::RemoveService { version, .. }
+                    | Self::SetPending { version: Some(version), .. }
+                    | Self::SetAutoscale { version: Some(version), .. }
+                    | Self::SetReplicas { version: Some(version), .. }
+                    | Self::PutCronJob { version, .. }
+                    | Self::UpdateContent { version, .. }
+                    | Self::RemoveContent { version, .. }
+                    | Self::UpdateNetwork { version, .. }
+                    | Self::ShareNetwork { version, .. }
+                    | Self::SetVolume { version, .. }
+                    | Self::SetSync { version, .. }
+                    | Self::SetAccount { version, .. }
+                    | Self::SetNamespace { version, .. }
+                    | Self::TouchNamespace { sequence: version, .. } => version,
+                    _ => return None,
+                }
+            };
+        }
+        let mut copy = (*expected!(self) == old).then(|| self.clone())?;
+        *expected!(&mut copy) = new;
+        Some(copy)
+    }
+
     /// Whether the change creates an object, and so consumes the next object number, or likewise consumes a
     /// namespace's sequence.
     pub fn creates_object(&self) -> bool {

@@ -52,6 +52,7 @@ pub fn to_overlay_table(
         });
         let mut names: BTreeMap<Ipv4Addr, Vec<String>> = BTreeMap::new();
         let mut service_names: BTreeMap<ServiceId, Arc<str>> = BTreeMap::new();
+        let has_allow_lists = entry.services.iter().any(|service| !service.allow_list.is_empty());
         for service in &entry.services {
             // Tables from older versions contain no names.
             let is_unnamed = |it: &&cluster_table::Backend| {
@@ -71,6 +72,12 @@ pub fn to_overlay_table(
                 client_affinity: service.client_affinity,
                 backends: service.backends.iter().map(|backend| backend.address).collect(),
                 draining: service.draining.clone(),
+                groups: match has_allow_lists {
+                    true => {
+                        Allow::groups_of(&service.name).into_iter().chain(service.run_of.clone()).collect()
+                    }
+                    false => Vec::new(),
+                },
                 split: to_overlay_split(service.split, &service.backends),
                 named: service.named.iter().filter_map(|it| to_overlay_name(it, service)).collect(),
                 access: access_policy(entry.network.isolated, service, targets),
@@ -152,7 +159,7 @@ fn access_policy(
         return overlay::Access::Open;
     }
     let entry = |allow: &Allow| overlay::AllowRule {
-        service: allow.from.as_str().into(),
+        service: allow.client().into(),
         port: allow.port.map(|(port, of)| (to_overlay_protocol(of), port)),
     };
     let gateways =
@@ -220,6 +227,7 @@ mod tests {
             split: None,
             named: Vec::new(),
             unready: Vec::new(),
+            run_of: None,
         };
         let routed = TargetPorts::from([(ServiceId(7), [8080].into()), (ServiceId(8), [9090].into())]);
         let port = Some((overlay::Protocol::Tcp, 8080));

@@ -149,6 +149,14 @@ const CONTAINER: &[Case] = &[
         let hook = rswarm_control::model::LifecycleHook { action, user: "root".into(), ..Default::default() };
         container(s).options.pre_stop = vec![hook];
     }),
+    ("post_start: [{command: [a]}]", |s| {
+        let hook = rswarm_formats::short::parse_hook(r#"["a"]"#).expect("a hook");
+        container(s).options.post_start = vec![hook];
+    }),
+    ("x-scratch: ['name=a,target=/a']", |s| {
+        let mount = rswarm_formats::short::parse_scratch("name=a,target=/a").expect("a mount");
+        container(s).options.scratch = vec![mount];
+    }),
     ("ipc: host", |s| container(s).options.host_ipc = true),
     ("logging: {driver: syslog, options: {tag: web}}", |_| ()),
     ("pid: host", |s| container(s).options.host_pid = true),

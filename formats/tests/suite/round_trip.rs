@@ -36,6 +36,9 @@ const OURS: &[&str] = &[
     "FSGroup",
     "RunAsGroup",
     "RunAsNonRoot",
+    "ReadyDelay",
+    "EphemeralBytes",
+    "CreatedSources",
     "AsEnv",
     "HostIP",
     "IPv4Address",
@@ -294,6 +297,8 @@ fn container(container: &mut ContainerSpec) {
     }
     profile.shm_bytes.iter_mut().for_each(signed);
     some(&mut profile.shm_bytes);
+    profile.ephemeral_bytes.iter_mut().for_each(signed);
+    some(&mut profile.ephemeral_bytes);
     profile.log.name.take_if(|name| name.is_empty());
 }
 

@@ -433,6 +433,7 @@ mod tests {
             access: Access::Open,
             split: None,
             named: Default::default(),
+            groups: Vec::new(),
         };
         NameTable::new(&Table {
             nodes: vec![Node { id: NodeId::new("a"), underlay: "10.0.0.1:1".parse().unwrap() }],
@@ -488,6 +489,7 @@ mod tests {
             access: Access::Open,
             split: None,
             named: Default::default(),
+            groups: Vec::new(),
         });
         let networks = vec![Network { shared: true, ..Network::new(net(BLUE), [10, 50, 1, 0], 24) }];
         let table = NameTable::new(&Table {

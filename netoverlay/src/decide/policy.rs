@@ -96,8 +96,13 @@ impl Policy {
         }
         let named: BTreeSet<Arc<str>> =
             policy.rules.values().flatten().map(|allow| allow.service.clone()).collect();
+        let grouped = services().filter(|service| !service.groups.is_empty());
+        let groups: BTreeMap<&str, &[String]> = grouped.map(|it| (&*it.name, &*it.groups)).collect();
         for endpoint in endpoints() {
-            if let Some(name) = endpoint.service.as_ref().filter(|name| named.contains(*name)) {
+            let Some(service) = endpoint.service.as_deref() else { continue };
+            let names =
+                groups.get(service).copied().unwrap_or_default().iter().map(String::as_str).chain([service]);
+            for name in names.filter_map(|name| named.get(name)) {
                 policy.members.entry(name.clone()).or_default().insert(endpoint.address);
             }
         }

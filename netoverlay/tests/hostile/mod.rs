@@ -48,6 +48,7 @@ fn table() -> Table {
             client_affinity: false,
             split: None,
             named: Default::default(),
+            groups: Vec::new(),
             backends: vec![[10, 50, 0, 10].into(), [10, 50, 0, 11].into()],
             draining: vec![],
             access: Access::Open,

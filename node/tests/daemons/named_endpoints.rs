@@ -54,6 +54,11 @@ fn containers_reach_mapped_ports_and_ordered_slots_by_name() {
     }
     assert_eq!([connect("peers", 80), connect("old", 80)], [Ok(()), Err(ErrorKind::ConnectionRefused)]);
 
+    service("update -q --allow-from (none) web").success();
+    node.until("nobody may connect", |_| connect("web", 8000).is_err());
+    service("update -q --allow-from *:80 web").success();
+    node.until("the namespace may connect", |_| connect("web", 8000).is_ok());
+
     let address = resolve(&client, "web-0.peers.default.svc").expect("the slot has a name");
     service("update -q --endpoint-rm missing web").rejected(1, &["no endpoint named missing"]);
     service("update -q --force --endpoint-rm web web").success();

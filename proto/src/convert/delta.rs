@@ -23,7 +23,7 @@ messages! {
     }
     ServiceAccess = pb::TableService {
         name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow_list [allow], legacy_http_routes [http], http_labels,
-        http_source, split, is_autoscaled, wake_timeout [wake_timeout_ns], named
+        http_source, split, is_autoscaled, wake_timeout [wake_timeout_ns], named, run_of
     }
     DiscoverySettings = pb::table_service::Discovery [unless default] { stack, hostname, domainname, is_ordered }
 }

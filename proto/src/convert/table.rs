@@ -16,7 +16,7 @@ messages! {
     // Services without a virtual IP are listed separately, and their zero address is ignored.
     ServiceEntry = pb::ServiceEntry {
         service, name, aliases, vip, client_affinity, backends, draining, allow_list [allow], stack, split, named,
-        unready
+        unready, run_of
     }
     NamedEntry = pb::NamedEntry { endpoint, vip }
     TrafficSplit = pb::TrafficSplit { spec_version, percent }

@@ -29,7 +29,7 @@ structs! {
         })
     }
     Route { node, service, dns_names }
-    ServiceEntry { service, name, aliases, vip, client_affinity, backends, draining, allow_list, stack, split, named, unready }
+    ServiceEntry { service, name, aliases, vip, client_affinity, backends, draining, allow_list, stack, split, named, unready, run_of }
     NamedEntry { endpoint, vip }
     TrafficSplit { spec_version, percent }
     Backend { slot, node, address, spec_version }
@@ -41,7 +41,7 @@ structs! {
     HttpSource { routes, labels, settings, port, names_by_network }
     NodesDelta { is_snapshot, upserted: pairs(4), removed }
     NodeEntry { id, addr, status, without_http, hostname }
-    ServiceAccess { name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow_list, legacy_http_routes, http_labels, http_source, split, is_autoscaled, wake_timeout, named }
+    ServiceAccess { name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow_list, legacy_http_routes, http_labels, http_source, split, is_autoscaled, wake_timeout, named, run_of }
     DiscoverySettings { stack, hostname, domainname, is_ordered }
     TaskEntry { service, slot, node, traffic_state, spec_version, fails_startup_probe, task, exposed_port }
 }

@@ -9,6 +9,7 @@ mod clock;
 mod contents;
 mod cron;
 mod gateways;
+mod manifests;
 mod namespaces;
 mod nodes;
 mod reason;
@@ -75,8 +76,13 @@ impl Transaction {
     }
 
     pub(crate) fn apply(&mut self, change: &Change) -> Result<(), StaleProposal> {
-        match change {
+        let resolved = change.with_expected_version(Change::THIS_ENTRY, self.index);
+        match resolved.as_ref().unwrap_or(change) {
             Change::Init(cluster) => self.init(cluster),
+            Change::PutManifest(manifest) => self.put_manifest(manifest),
+            Change::RemoveManifest { namespace, kind, name, version } => {
+                self.remove_manifest(namespace, kind, name, *version)
+            }
             Change::SetTokens { version, tokens } => {
                 self.update_cluster(*version, |cluster| cluster.tokens = tokens.clone())
             }

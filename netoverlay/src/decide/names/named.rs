@@ -10,7 +10,7 @@ use crate::table::{NamedEndpoint, NetworkId, Service, Table};
 /// A network, namespace, stack and name. A lookup combines the endpoints that have all four in common.
 type SharedName<'a> = (NetworkId, &'a str, &'a str, &'a str);
 
-/// The names with a virtual IP that accepts connections.
+/// The names that lead to more than virtual IPs that refuse all connections.
 pub(super) fn served_names(table: &Table) -> HashSet<SharedName<'_>> {
     let mut names = HashSet::new();
     for service in &table.services {
@@ -49,7 +49,7 @@ impl NetworkNames {
 }
 
 fn is_served(service: &Service, endpoint: &NamedEndpoint) -> bool {
-    !service.backends.is_empty() && matches!(endpoint, NamedEndpoint::Mapped(_, ports) if !ports.is_empty())
+    !matches!(endpoint, NamedEndpoint::Mapped(_, ports) if ports.is_empty() || service.backends.is_empty())
 }
 
 fn shared_name<'a>(service: &'a Service, name: &'a str) -> SharedName<'a> {

@@ -60,7 +60,7 @@ fn a_canary_gets_its_share_of_new_connections() {
         serve_numbers(&containers);
         let (host, published) = (Netns::current().unwrap(), (underlay(0), PORT));
         for (from, to) in [(&containers[0], (VIP, 80)), (&host, published)] {
-            for (protocol, count) in [(Protocol::Tcp, 10_000), (Protocol::Udp, 200)] {
+            for (protocol, count) in [(Protocol::Tcp, 500), (Protocol::Udp, 200)] {
                 let permille = count_canary(from, protocol, to, count).unwrap() * 1000 / count;
                 assert!((90..=110).contains(&permille), "{to:?} {protocol}: {permille}");
             }

@@ -1,0 +1,152 @@
+//! The addresses of Services, Ingresses and HTTPRoutes, and the Endpoints and EndpointSlices of Services.
+
+use crate::json::{Json, items_mut, object_mut};
+use crate::object::Object;
+use crate::translate::network::{protocol, selects, target_port};
+use rswarm_control::model::{Node, NodeStatus, PortMode, Service, namespace_of};
+use rswarm_control::state::State;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+/// The most node addresses that a status lists.
+const ADDRESSES_MAX: usize = 16;
+
+/// Adds the allocated values and the status to a stored object.
+pub(super) fn complete(state: &State, object: &mut Object) {
+    let status = match object.kind() {
+        "Service" => complete_service(state, object),
+        "Ingress" => load_balancer(state, Node::serves_http),
+        "HTTPRoute" => {
+            let metadata = &object.0["metadata"];
+            let accepted = json!({
+                "type": "Accepted", "status": "True", "reason": "Accepted", "message": "",
+                "observedGeneration": metadata["generation"], "lastTransitionTime": metadata["creationTimestamp"],
+            });
+            let parent =
+                |it| json!({"parentRef": it, "controllerName": "rswarm/gateway", "conditions": [accepted]});
+            json!({"parents": Vec::from_iter(object.0["spec"]["parentRefs"].items().iter().map(parent))})
+        }
+        _ => return,
+    };
+    *object_mut(&mut object.0, "status") = status;
+}
+
+/// The Endpoints of a Service that has a selector.
+pub(super) fn endpoints(service: &Object, pods: &[Object]) -> Option<Object> {
+    service.0["spec"]["selector"].entries().next()?;
+    let subset = |(ports, pods): (Value, Vec<&Object>)| {
+        let address = |pod: &&Object| json!({"ip": pod.0["status"]["podIP"], "nodeName": pod.0["spec"]["nodeName"], "targetRef": reference(pod)});
+        let addresses =
+            |ready| Vec::from_iter(pods.iter().filter(|pod| is_ready(service, pod) == ready).map(address));
+        json!({"ports": ports, "addresses": addresses(true), "notReadyAddresses": addresses(false)})
+    };
+    let subsets = Vec::from_iter(subsets(service, pods).map(subset));
+    Some(Object(
+        json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": metadata(service, service.name()), "subsets": subsets}),
+    ))
+}
+
+/// The EndpointSlices of a Service.
+pub(super) fn endpoint_slices(service: &Object, pods: &[Object]) -> Vec<Object> {
+    let endpoint = |pod: &Object| {
+        json!({
+            "addresses": [pod.0["status"]["podIP"]], "conditions": {"ready": is_ready(service, pod)},
+            "nodeName": pod.0["spec"]["nodeName"], "targetRef": reference(pod),
+        })
+    };
+    let slice = |(index, (ports, pods)): (usize, (Value, Vec<&Object>))| {
+        let mut metadata = metadata(service, &format!("{}-{index}", service.name()));
+        object_mut(&mut metadata, "labels")["kubernetes.io/service-name"] = service.name().into();
+        Object(json!({
+            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": metadata, "addressType": "IPv4",
+            "ports": ports, "endpoints": Vec::from_iter(pods.into_iter().map(endpoint)),
+        }))
+    };
+    subsets(service, pods).enumerate().map(slice).collect()
+}
+
+fn complete_service(state: &State, object: &mut Object) -> Value {
+    let name = object.name().to_owned();
+    let has_name = |it: &&Service| {
+        it.endpoint.named_vips.contains_key(&name) && namespace_of(&it.spec.name) == object.namespace()
+    };
+    let mut holders: Vec<&Service> = state.services().map(AsRef::as_ref).filter(has_name).collect();
+    holders.sort_by_key(|it| {
+        (
+            it.spec.endpoint.find_named(&name).and_then(|it| it.ports()).is_none_or(BTreeMap::is_empty),
+            it.meta.number,
+        )
+    });
+    let vip =
+        holders.iter().find_map(|it| it.endpoint.named_vips.get(&name)?.get(it.spec.task.networks.first()?));
+    let spec = object_mut(&mut object.0, "spec");
+    if let Some(vip) = vip.filter(|_| spec["clusterIP"] != "None" && spec["type"] != "ExternalName") {
+        spec["clusterIP"] = vip.to_string().into();
+        spec["clusterIPs"] = json!([vip.to_string()]);
+    }
+    if spec["type"] == "NodePort" {
+        for port in items_mut(spec, "ports").iter_mut().filter(|port| port["nodePort"].is_null()) {
+            if let Some(number) = holders.iter().find_map(|service| node_port(service, &name, port)) {
+                *object_mut(port, "nodePort") = number.into();
+            }
+        }
+    }
+    if spec["type"] == "LoadBalancer" { load_balancer(state, |_| true) } else { json!({"loadBalancer": {}}) }
+}
+
+/// The port that was allocated on the nodes for a port of the Service `name`.
+fn node_port(service: &Service, name: &str, port: &Value) -> Option<u16> {
+    let (spec, protocol) = (&service.spec.endpoint, protocol(port)?);
+    let target = *spec.find_named(name)?.ports()?.get(&(port["port"].integer()?, protocol))?;
+    let wanted = (None, target, protocol, PortMode::Ingress);
+    let index = spec.ports.iter().position(|it| (it.published, it.target, it.protocol, it.mode) == wanted)?;
+    Some(service.endpoint.ports.get(index)?.published)
+}
+
+fn load_balancer(state: &State, listens: fn(&Node) -> bool) -> Value {
+    let nodes = state.nodes().filter(|node| node.status == NodeStatus::Ready && listens(node));
+    let addresses = nodes.take(ADDRESSES_MAX).map(|node| match node.addr.parse::<SocketAddr>() {
+        Ok(address) => json!({"ip": address.ip().to_string()}),
+        Err(_) => json!({"hostname": node.hostname}),
+    });
+    json!({"loadBalancer": {"ingress": Vec::from_iter(addresses)}})
+}
+
+/// The live pods of a Service, grouped by their container ports.
+fn subsets<'a>(service: &Object, pods: &'a [Object]) -> impl Iterator<Item = (Value, Vec<&'a Object>)> {
+    let mut groups = BTreeMap::new();
+    for pod in pods.iter().filter(|pod| pod.namespace() == service.namespace() && selects(service, &pod.0)) {
+        let status = &pod.0["status"];
+        if status["podIP"].is_null()
+            || ["Succeeded", "Failed"].contains(&status["phase"].text())
+            || pod.0["spec"]["hostNetwork"].is_true()
+        {
+            continue;
+        }
+        let port = |it: &Value| {
+            Some(
+                json!({"name": it["name"].text(), "port": target_port(it, &pod.0)?, "protocol": it["protocol"]}),
+            )
+        };
+        let ports: Value = service.0["spec"]["ports"].items().iter().filter_map(port).collect();
+        groups.entry(ports.to_string()).or_insert((ports, Vec::new())).1.push(pod);
+    }
+    groups.into_values()
+}
+
+fn is_ready(service: &Object, pod: &Object) -> bool {
+    let (spec, conditions) = (&service.0["spec"], pod.0["status"]["conditions"].items());
+    spec["clusterIP"] == "None" && spec["publishNotReadyAddresses"].is_true()
+        || pod.0["metadata"]["deletionTimestamp"].is_null()
+            && conditions.iter().any(|it| it["type"] == "Ready" && it["status"] == "True")
+}
+
+fn reference(pod: &Object) -> Value {
+    json!({"kind": "Pod", "namespace": pod.namespace(), "name": pod.name(), "uid": pod.0["metadata"]["uid"]})
+}
+
+fn metadata(service: &Object, name: &str) -> Value {
+    let created_at = &service.0["metadata"]["creationTimestamp"];
+    json!({"name": name, "namespace": service.namespace(), "labels": service.labels().string_map(), "creationTimestamp": created_at})
+}

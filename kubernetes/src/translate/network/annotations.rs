@@ -1,0 +1,86 @@
+//! The annotations of an Ingress. Those of ingress-nginx become route options where there is an equivalent.
+
+use super::routes::Routes;
+use crate::object::Object;
+use rswarm_control::model::Labels;
+
+const PREFIXES: [&str; 2] = ["nginx.ingress.kubernetes.io/", "ingress.kubernetes.io/"];
+/// Words in the domains of annotations that configure ingress controllers and certificates.
+const CONTROLLERS: &str =
+    "ingress nginx traefik haproxy konghq contour apisix cert-manager external-dns gke.io";
+/// Words in the names of their annotations that may restrict access.
+const RESTRICTIONS: &str = "auth jwt allowlist allow-list whitelist denylist deny-list blacklist blocklist source-range \
+    cidr snippet middlewares plugins security waf tls.options";
+/// The longest value that becomes options, which every route copies.
+const OPTION_BYTES_MAX: usize = 4096;
+
+/// The value of an ingress-nginx annotation.
+pub(super) fn nginx<'a>(ingress: &'a Object, name: &str) -> Option<&'a str> {
+    PREFIXES.iter().find_map(|prefix| ingress.annotation(&format!("{prefix}{name}")))
+}
+
+/// The options of all routes of an Ingress.
+pub(super) fn options(routes: &mut Routes<'_, '_>, ingress: &Object) -> Vec<String> {
+    let mut options = Vec::new();
+    for (key, field) in ingress.at("metadata.annotations").map() {
+        let (domain, name) = key.split_once('/').unwrap_or((key, key));
+        if !has_word(domain, CONTROLLERS) {
+            continue;
+        }
+        let known = PREFIXES
+            .iter()
+            .find_map(|prefix| key.strip_prefix(prefix))
+            .filter(|_| field.text().len() <= OPTION_BYTES_MAX);
+        match (known.unwrap_or_default(), field.text().trim()) {
+            ("whitelist-source-range" | "allowlist-source-range", ranges) => {
+                options.extend(ranges.split(',').map(|range| format!("allow={}", range.trim())));
+            }
+            ("auth-type", "basic") => {
+                let secret = nginx(ingress, "auth-secret").unwrap_or_default();
+                let secret = secret.strip_prefix(&format!("{}/", routes.context.namespace)).unwrap_or(secret);
+                let name = routes.add_secret(secret, &["auth"], "htpasswd", Labels::new());
+                if name.is_none() {
+                    routes.diagnostics.missing(
+                        &field,
+                        format!("requests get 503 until Secret {secret} has the key `auth`"),
+                    );
+                }
+                // Without any route, a less specific one would serve the protected path.
+                options.push(name.map_or("maintenance".into(), |name| format!("basic-auth={name}")));
+            }
+            ("auth-secret", _) if nginx(ingress, "auth-type").is_some() => {}
+            ("rewrite-target" | "use-regex" | "ssl-redirect" | "force-ssl-redirect", _)
+            | ("proxy-body-size", "0")
+            | ("auth-secret-type", "auth-file") => {}
+            ("proxy-body-size", size) => options.push(format!("max-body={size}")),
+            ("proxy-read-timeout", seconds) => options.push(format!("timeout={seconds}")),
+            ("limit-rps", rate) => options.push(format!("rate-limit={rate}/s")),
+            ("limit-rpm", rate) => options.push(format!("rate-limit={rate}/m")),
+            ("backend-protocol", "GRPC") => options.push("protocol=h2c".into()),
+            ("backend-protocol", name @ ("HTTP" | "HTTPS")) => {
+                options.push(format!("protocol={}", name.to_lowercase()))
+            }
+            ("canary", "true") => routes
+                .diagnostics
+                .error(&field, "a route leads to one workload; use `rswarm service update --canary`"),
+            (_, value)
+                if value == "internal"
+                    || has_word(name, RESTRICTIONS)
+                        && name != "auth-realm"
+                        && !["", "false"].contains(&value) =>
+            {
+                let why = "this may restrict access, and is not supported; remove it, or use ingress-nginx's \
+                    `allowlist-source-range` or `auth-type: basic`";
+                routes.diagnostics.error(&field, why);
+            }
+            _ => routes.diagnostics.warn(&field, "has no effect: the built-in gateway serves all Ingresses"),
+        }
+    }
+    options.sort();
+    options.dedup();
+    options
+}
+
+fn has_word(text: &str, words: &str) -> bool {
+    words.split_whitespace().any(|word| text.contains(word))
+}

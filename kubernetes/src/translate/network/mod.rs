@@ -1,0 +1,64 @@
+//! Translates Services, Ingresses, HTTPRoutes and NetworkPolicies into the endpoints of the workloads that they select.
+
+mod annotations;
+mod http_route;
+mod ingress;
+mod plan;
+mod policy;
+mod routes;
+mod service;
+#[cfg(test)]
+mod tests;
+
+pub use plan::NetworkPlan;
+pub use service::is_placeholder;
+pub(crate) use service::{protocol, selects, target_port};
+
+use super::context::{Content, Context, Workload};
+use crate::diagnostic::Diagnostics;
+use crate::support::{Support, applied, rejected, warned, whole};
+
+pub(crate) const FIELDS: &[Support] = &[
+    applied("Service", "spec"),
+    applied("ServiceSpec", "type selector ports clusterIP clusterIPs externalName publishNotReadyAddresses"),
+    applied(
+        "ServiceSpec",
+        "sessionAffinity ipFamilies ipFamilyPolicy internalTrafficPolicy externalTrafficPolicy",
+    ),
+    applied("ServiceSpec", "allocateLoadBalancerNodePorts loadBalancerSourceRanges"),
+    whole("ServiceSpec", "sessionAffinityConfig"),
+    warned(
+        "ServiceSpec",
+        "externalIPs loadBalancerIP loadBalancerClass healthCheckNodePort",
+        "NodePort and LoadBalancer Services listen on all addresses of every node",
+    ),
+    warned("ServiceSpec", "trafficDistribution", "connections are balanced across all nodes"),
+    applied("ServicePort", "name protocol appProtocol port targetPort nodePort"),
+    applied("Ingress", "spec"),
+    applied("IngressSpec", "ingressClassName defaultBackend rules"),
+    whole("IngressSpec", "tls"),
+    applied("IngressRule", "host http"),
+    applied("HTTPIngressRuleValue", "paths"),
+    applied("HTTPIngressPath", "path pathType backend"),
+    whole("IngressBackend", "service"),
+    rejected("IngressBackend", "resource", "routes lead only to Services; use `service`"),
+    whole("HTTPRoute", "spec"),
+    applied("NetworkPolicy", "spec"),
+    applied("NetworkPolicySpec", "policyTypes"),
+    whole("NetworkPolicySpec", "podSelector ingress egress"),
+];
+
+/// Sets the networks and endpoints of the workloads, and adds a placeholder for each Service that selects none.
+pub fn translate<'a>(
+    context: &Context<'a>,
+    workloads: &mut Vec<Workload<'a>>,
+    contents: &mut Vec<Content<'a>>,
+    diagnostics: &mut Diagnostics,
+) -> NetworkPlan {
+    let backends = service::translate(context, workloads, diagnostics);
+    let mut routes = routes::Routes { context, workloads, contents, diagnostics, backends };
+    context.of_kind("Ingress").into_iter().for_each(|object| ingress::translate(&mut routes, object));
+    context.of_kind("HTTPRoute").into_iter().for_each(|object| http_route::translate(&mut routes, object));
+    policy::translate(context, workloads, diagnostics);
+    NetworkPlan::new(context, workloads)
+}

@@ -1,0 +1,109 @@
+//! The networks that workloads join. Those that a cluster admin creates also join one network that spans namespaces.
+//! They join it from the start, because joining later would restart them.
+
+use super::policy::is_default_deny;
+use super::service::is_on_host;
+use super::{Context, Workload};
+use crate::object::Object;
+use rswarm_control::admission::{DEFAULT_NETWORK, Request, ShareAction};
+use rswarm_control::model::{
+    HOST_NETWORK, Joined, Namespace, NetworkSpec, QualifiedName, namespace_of, qualify,
+};
+use rswarm_control::namespaces::NamespaceAction;
+use rswarm_control::state::State;
+
+/// The network that spans namespaces. Its owner is not `default`, whose editors could then join it.
+const CLUSTER_NETWORK: &str = "kube-system/cluster";
+/// The annotation of a workload that lists additional networks, separated by commas.
+const NETWORKS_ANNOTATION: &str = "rswarm.networks";
+
+/// What a namespace's workloads need of networks.
+#[derive(Clone, Debug, Default)]
+pub struct NetworkPlan {
+    namespace: String,
+    /// The new isolation of the default network, if a default deny policy was added or removed.
+    isolation: Option<bool>,
+}
+
+impl NetworkPlan {
+    pub(super) fn new(context: &Context<'_>, workloads: &mut [Workload<'_>]) -> Self {
+        for workload in workloads {
+            let first = if is_on_host(workload) { HOST_NETWORK } else { DEFAULT_NETWORK };
+            let more =
+                workload.object.annotation(NETWORKS_ANNOTATION).unwrap_or_default().split(',').map(str::trim);
+            let more = more.filter(|name| !name.is_empty() && *name != first);
+            workload.service.networks = [first].into_iter().chain(more).map(joined).collect();
+        }
+        let stored = context
+            .state
+            .manifests()
+            .filter(|it| it.namespace == context.namespace && it.kind == "NetworkPolicy");
+        let was = stored
+            .filter_map(|it| serde_json::from_str(&it.json).ok())
+            .any(|it| is_default_deny(&Object(it)));
+        let is = context.of_kind("NetworkPolicy").into_iter().any(is_default_deny);
+        Self { namespace: context.namespace.to_owned(), isolation: (was != is).then_some(is) }
+    }
+
+    /// Connects workloads to other namespaces, and returns the requests that must precede their deployment. An
+    /// existing workload keeps its connectivity, whoever writes it.
+    pub fn connect(
+        &self,
+        state: &State,
+        is_cluster_admin: bool,
+        workloads: &mut [Workload<'_>],
+    ) -> Vec<Request> {
+        let network = state.network_by_name(CLUSTER_NETWORK);
+        let mut is_needed = false;
+        for workload in workloads.iter_mut().filter(|it| !is_on_host(it)) {
+            let service = &mut workload.service;
+            let name = qualify(&self.namespace, &service.spec.name);
+            let current = state.service_by_name(&name).map(|it| it.desired_spec());
+            let joins = match current.or_else(|| state.cron_job(&name).map(|it| &it.job)) {
+                Some(spec) => network.is_some_and(|it| spec.task.networks.contains(&it.id)),
+                None => is_cluster_admin,
+            };
+            is_needed |= joins;
+            if joins && service.networks.iter().all(|it| it.network != CLUSTER_NETWORK) {
+                service.networks.push(joined(CLUSTER_NETWORK));
+            }
+            // A selector must not reveal the workloads of namespaces that cannot connect anyway.
+            let networks = service
+                .networks
+                .iter()
+                .filter_map(|it| state.network_by_name(&qualify(&self.namespace, &it.network)));
+            let networks: Vec<_> = networks.filter(|it| it.is_usable_by(&self.namespace)).collect();
+            service.spec.endpoint.allow.retain(|entry| {
+                let from = QualifiedName::resolve(&self.namespace, &entry.from).namespace;
+                joins || from == self.namespace || networks.iter().any(|it| it.is_usable_by(from))
+            });
+        }
+        let mut requests =
+            if is_needed && network.is_none() { create_cluster_network(state) } else { Vec::new() };
+        let is_owner = self.namespace == namespace_of(CLUSTER_NETWORK);
+        if is_needed && !is_owner && network.is_none_or(|it| !it.is_usable_by(&self.namespace)) {
+            let (network, namespace) = (CLUSTER_NETWORK.to_owned(), self.namespace.clone());
+            requests.push(Request::ShareNetwork { network, namespace, action: ShareAction::Share });
+        }
+        let network = qualify(&self.namespace, DEFAULT_NETWORK);
+        requests.extend(self.isolation.map(|isolated| Request::UpdateNetwork { network, isolated }));
+        requests
+    }
+}
+
+fn joined(network: &str) -> Joined {
+    Joined { network: network.to_owned(), ..Joined::default() }
+}
+
+fn create_cluster_network(state: &State) -> Vec<Request> {
+    let name = namespace_of(CLUSTER_NETWORK).to_owned();
+    let action = NamespaceAction::Create(Box::new(Namespace { name: name.clone(), ..Namespace::default() }));
+    let namespace = (!state.has_namespace(&name)).then_some(Request::ChangeNamespace { name, action });
+    // A network cannot grow, so it takes a /16, or a sixteenth of a smaller pool.
+    let prefix = state.cluster().and_then(|cluster| {
+        let widest = cluster.settings.address_pools.iter().map(|pool| pool.prefix_len()).min()?;
+        Some((widest + 4).max(16).min(cluster.settings.address_pool_prefix))
+    });
+    let network = Request::CreateNetwork(NetworkSpec { prefix, ..NetworkSpec::new(CLUSTER_NETWORK) });
+    namespace.into_iter().chain([network]).collect()
+}

@@ -1,0 +1,181 @@
+//! The ingress rules of NetworkPolicies become allow lists.
+
+use super::service::{is_on_host, protocol, target_port};
+use super::{Context, Workload};
+use crate::diagnostic::Diagnostics;
+use crate::json::Json;
+use crate::object::{Field, Object};
+use crate::selector;
+use crate::translate::service_name;
+use rswarm_control::model::{Allow, DEFAULT_NAMESPACE, Protocol};
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// The label that every namespace has.
+const NAME_LABEL: &str = "kubernetes.io/metadata.name";
+
+pub(super) fn translate(
+    context: &Context<'_>,
+    workloads: &mut [Workload<'_>],
+    diagnostics: &mut Diagnostics,
+) {
+    for policy in context.of_kind("NetworkPolicy") {
+        check_egress(policy, diagnostics);
+        if !has_type(policy, "Ingress") {
+            continue;
+        }
+        let rules = policy.at("spec.ingress").list();
+        let clients: Vec<_> = rules.iter().map(|rule| clients(context, rule, diagnostics)).collect();
+        let selector = policy.at("spec.podSelector");
+        for workload in
+            workloads.iter_mut().filter(|it| !it.template.is_null() && matches_pod(&selector, &it.template))
+        {
+            let key = workload.object.key();
+            if is_on_host(workload) {
+                diagnostics
+                    .warn(&selector, format!("{key} uses the host network, where policies do not apply"));
+                continue;
+            }
+            let endpoint = &mut workload.service.spec.endpoint;
+            if endpoint.has_clients() {
+                diagnostics.warn(
+                    &selector,
+                    format!("the published ports and HTTP routes of {key} bypass this policy"),
+                );
+            }
+            let mut allowed = BTreeSet::from_iter(std::mem::take(&mut endpoint.allow));
+            allowed.insert(Allow { from: Allow::NOBODY.to_owned(), port: None });
+            for (rule, clients) in rules.iter().zip(&clients) {
+                let ports = ports(rule, &workload.template);
+                let entries = clients
+                    .iter()
+                    .flat_map(|from| ports.iter().map(|port| Allow { from: from.clone(), port: *port }));
+                allowed.extend(entries.take(Allow::LIST_MAX));
+                if allowed.len() > Allow::LIST_MAX {
+                    let max = Allow::LIST_MAX - 1;
+                    let fix = "select whole namespaces, or omit the ports";
+                    diagnostics
+                        .error(rule, format!("{key} would allow over {max} pairs of client and port; {fix}"));
+                    // Errors do not stop a deletion, so the list must stay closed.
+                    allowed.retain(|entry| entry.from == Allow::NOBODY);
+                    break;
+                }
+            }
+            endpoint.allow = allowed.into_iter().collect();
+        }
+    }
+}
+
+/// Whether a policy selects all pods and allows nothing.
+pub(super) fn is_default_deny(policy: &Object) -> bool {
+    let spec = &policy.0["spec"];
+    has_type(policy, "Ingress") && selects_all(&spec["podSelector"]) && spec["ingress"].items().is_empty()
+}
+
+fn has_type(policy: &Object, name: &str) -> bool {
+    match policy.0["spec"]["policyTypes"].items() {
+        [] => name == "Ingress" || !policy.0["spec"]["egress"].items().is_empty(),
+        types => types.iter().any(|it| it == name),
+    }
+}
+
+fn check_egress(policy: &Object, diagnostics: &mut Diagnostics) {
+    let rules = policy.at("spec.egress");
+    if has_type(policy, "Egress")
+        && !rules.items().iter().any(|rule| rule["ports"].items().is_empty() && is_everyone(&rule["to"]))
+    {
+        diagnostics
+            .error(&rules, "egress cannot be restricted; remove these rules, and Egress from `policyTypes`");
+    }
+}
+
+fn is_everyone(peers: &Value) -> bool {
+    let is_any = |block: &Value| block["cidr"] == "0.0.0.0/0" && block["except"].items().is_empty();
+    peers.items().is_empty() || peers.items().iter().any(|peer| is_any(&peer["ipBlock"]))
+}
+
+fn selects_all(selector: &Value) -> bool {
+    selector["matchLabels"].entries().next().is_none() && selector["matchExpressions"].items().is_empty()
+}
+
+fn matches_pod(selector: &Value, pod: &Value) -> bool {
+    selects_all(selector) || selector::matches(selector, &pod["metadata"]["labels"])
+}
+
+/// The clients of a rule, as an allow list names them.
+fn clients(context: &Context<'_>, rule: &Field<'_>, diagnostics: &mut Diagnostics) -> BTreeSet<String> {
+    for port in
+        rule.at("ports").list().iter().filter(|port| port["port"].is_null() || protocol(port).is_none())
+    {
+        diagnostics.error(port, "allow lists need a TCP or UDP port; give one, or omit `ports` to allow all");
+    }
+    if is_everyone(&rule["from"]) {
+        return [Allow::EVERYONE.to_owned()].into();
+    }
+    let mut clients = BTreeSet::new();
+    for peer in rule.at("from").list() {
+        let (pods, scope) = (&peer["podSelector"], &peer["namespaceSelector"]);
+        if !peer["ipBlock"].is_null() || pods.is_null() && scope.is_null() {
+            diagnostics.error(
+                &peer,
+                "allow lists cannot express `ipBlock`; use `podSelector` or `namespaceSelector`",
+            );
+        } else if !scope.is_null() && selects_all(scope) && selects_all(pods) {
+            clients.insert(Allow::EVERYONE.to_owned());
+        } else {
+            let is_fixed = selects_all(pods) && scope["matchLabels"][NAME_LABEL].is_string();
+            if !scope.is_null() && !is_fixed {
+                diagnostics
+                    .warn(&peer, "changes in other namespaces take effect when this policy is applied again");
+            }
+            let namespaces = namespaces(context, scope);
+            if selects_all(pods) {
+                clients
+                    .extend(namespaces.iter().map(|namespace| format!("{namespace}/{}", Allow::NAMESPACE)));
+                continue;
+            }
+            let objects = context
+                .all()
+                .chain(context.foreign.iter().copied())
+                .filter(|it| namespaces.contains(it.namespace()));
+            let selected = objects.filter(|it| it.pod_template().is_some_and(|pod| matches_pod(pods, &pod)));
+            clients.extend(selected.map(|it| format!("{}/{}", it.namespace(), service_name(it.name()))));
+        }
+    }
+    clients
+}
+
+/// The namespaces that a selector matches, including one that it names but that does not exist yet.
+fn namespaces<'a>(context: &Context<'a>, selector: &'a Value) -> BTreeSet<&'a str> {
+    if selector.is_null() {
+        return [context.namespace].into();
+    }
+    let is_selected = |name: &&str| {
+        let labels = context.get("Namespace", name).and_then(|it| it.labels().as_object());
+        let mut labels = labels.cloned().unwrap_or_default();
+        labels.insert(NAME_LABEL.to_owned(), (*name).into());
+        selector::matches(selector, &labels.into())
+    };
+    let stored = context.state.namespaces().map(|it| it.name.as_str());
+    let declared = context.of_kind("Namespace").into_iter().map(Object::name);
+    let named = selector["matchLabels"][NAME_LABEL].as_str();
+    stored
+        .chain(declared)
+        .chain(named)
+        .chain([DEFAULT_NAMESPACE, context.namespace])
+        .filter(is_selected)
+        .collect()
+}
+
+/// The container ports that a rule allows, up to a number that no allow list can hold. `None` stands for all.
+fn ports(rule: &Value, pod: &Value) -> BTreeSet<Option<(u16, Protocol)>> {
+    let mut ports = BTreeSet::from_iter(rule["ports"].items().is_empty().then_some(None));
+    for port in rule["ports"].items() {
+        let Some((first, protocol)) = target_port(port, pod).zip(protocol(port)) else { continue };
+        if ports.len() < Allow::LIST_MAX {
+            let range = first..=port["endPort"].integer().unwrap_or(first);
+            ports.extend(range.take(Allow::LIST_MAX).map(|number| Some((number, protocol))));
+        }
+    }
+    ports
+}

@@ -1,0 +1,119 @@
+//! Adds HTTP routes to the workloads behind Services, and declares the secrets that routes need.
+
+use super::service::{Backends, only_backend, protocol};
+use super::{Content, Context, Workload};
+use crate::diagnostic::Diagnostics;
+use crate::json::Json;
+use crate::object::Field;
+use crate::translate::service_name;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use rswarm_control::model::{CERTIFICATE_LABEL, ContentKind, HttpRoute, Labels, Protocol};
+use serde_json::Value;
+
+/// The route option that matches only the path itself.
+pub(super) const EXACT_PATH: &str = "exact-path";
+/// The most routes that a service can have.
+pub(super) const ROUTES_MAX: usize = 128;
+
+/// The state of the translation of routes.
+pub(super) struct Routes<'a, 'b> {
+    pub context: &'b Context<'a>,
+    pub workloads: &'b mut Vec<Workload<'a>>,
+    pub contents: &'b mut Vec<Content<'a>>,
+    pub diagnostics: &'b mut Diagnostics,
+    pub backends: Backends<'a>,
+}
+
+impl Routes<'_, '_> {
+    /// Routes an address to the Service that `backend` names. `port` is the name or number of one of its ports.
+    pub fn add(&mut self, address: &str, backend: &Field<'_>, port: &Value, mut options: Vec<String>) {
+        let name = backend["name"].text();
+        let Some((service, selected)) = self.context.get("Service", name).zip(self.backends.get(name)) else {
+            return self
+                .diagnostics
+                .warn(backend, format!("the route is not served until Service {name} exists"));
+        };
+        let is_meant = |it: &Field<'_>| {
+            (it["port"] == *port || it["name"] == *port) && protocol(it) == Some(Protocol::Tcp)
+        };
+        let Some(port) = service.at("spec.ports").list().into_iter().find(is_meant) else {
+            return self
+                .diagnostics
+                .warn(backend, format!("the route is not served: Service {name} has no TCP port {port}"));
+        };
+        let Some((index, target)) = only_backend(&port, selected, self.workloads, self.diagnostics) else {
+            return self
+                .diagnostics
+                .warn(backend, format!("the route is not served until Service {name} selects a workload"));
+        };
+        if options.iter().all(|option| !option.starts_with("protocol=")) {
+            match port["appProtocol"].text() {
+                "kubernetes.io/h2c" | "grpc" => options.push("protocol=h2c".into()),
+                "kubernetes.io/wss" | "https" => options.push("protocol=https".into()),
+                _ => {}
+            }
+        }
+        // A prefix matches with or without its trailing slash.
+        let is_root = address.trim_start_matches("https://").matches('/').count() <= 1;
+        let keeps_slash = !is_root && options.iter().any(|it| it == EXACT_PATH);
+        let address = if keeps_slash { address } else { address.trim_end_matches('/') };
+        let route = HttpRoute { address: address.to_owned(), port: target, options };
+        if let Err(error) = route.to_gateway_route() {
+            return self.diagnostics.error(backend, error.to_string());
+        }
+        let routes = &mut self.workloads[index].service.spec.endpoint.http;
+        match routes.iter().position(|it| it.host_and_path() == route.host_and_path()) {
+            None if routes.len() < ROUTES_MAX => routes.push(route),
+            None => {
+                self.diagnostics.error(backend, format!("a workload can have at most {ROUTES_MAX} routes"))
+            }
+            Some(at) if routes[at] == route => {}
+            Some(at) if as_prefix(&routes[at]) == as_prefix(&route) => routes[at] = as_prefix(&route),
+            Some(_) => self
+                .diagnostics
+                .error(backend, format!("{address} already has a different route; remove one")),
+        }
+    }
+
+    /// Gives gateways the certificate in the TLS Secret that a field names.
+    pub fn add_certificate(&mut self, secret: &Field<'_>) {
+        let labels = [(CERTIFICATE_LABEL.to_owned(), String::new())].into();
+        if self.add_secret(secret.text(), &["tls.crt", "tls.key"], "certificate", labels).is_none() {
+            let why = "no such Secret has `tls.crt` and `tls.key`; `rswarm http enable` can obtain certificates instead";
+            self.diagnostics.warn(secret, why);
+        }
+    }
+
+    /// Declares a secret that joins these values of a Secret, and returns its name. `None` if any is missing.
+    pub fn add_secret(
+        &mut self,
+        secret: &str,
+        keys: &[&str],
+        purpose: &str,
+        labels: Labels,
+    ) -> Option<String> {
+        let (object, name) =
+            (self.context.get("Secret", secret)?, service_name(&format!("{secret}_{purpose}")));
+        if !self.contents.iter().any(|it| it.kind == ContentKind::Secret && it.name == name) {
+            let value = |key: &&str| {
+                BASE64_STANDARD.decode(object.0["data"][*key].text()).ok().filter(|it| !it.is_empty())
+            };
+            let bytes = keys.iter().map(value).collect::<Option<Vec<_>>>()?.join(&b'\n');
+            self.contents.push(Content {
+                object,
+                kind: ContentKind::Secret,
+                name: name.clone(),
+                labels,
+                bytes,
+            });
+        }
+        Some(name)
+    }
+}
+
+fn as_prefix(route: &HttpRoute) -> HttpRoute {
+    HttpRoute {
+        options: route.options.iter().filter(|it| *it != EXACT_PATH).cloned().collect(),
+        ..route.clone()
+    }
+}
