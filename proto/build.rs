@@ -25,6 +25,7 @@ const FILES: &[&str] = &[
     "rswarm/v1/load.proto",
     "rswarm/v1/namespaces.proto",
     "rswarm/v1/autoscale.proto",
+    "rswarm/v1/kubernetes.proto",
     "rswarm/v1/network_shares.proto",
     "rswarm/v1/schedules.proto",
     "rswarm/v1/sync.proto",
@@ -63,6 +64,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // These messages can contain secrets, so they get no derived `Debug`.
         .skip_debug(["rswarm.v1.Payload", "rswarm.v1.PayloadChunk", "rswarm.v1.AddPayloadRequest"])
         .skip_debug([
+            "rswarm.v1.KubernetesObject",
             "rswarm.v1.SyncSecrets",
             "rswarm.v1.BackupSource",
             "rswarm.v1.BackupDestination",

@@ -17,7 +17,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::UnixStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
@@ -74,7 +73,11 @@ impl Connections {
 impl RemoteClients {
     /// Serves a connection to `api-addr` in a new task. The daemon terminates TLS, limits the number of connections,
     /// and closes those whose credential is revoked.
-    pub fn serve(&self, stream: UnixStream, daemon: Arc<dyn Authenticator>) {
+    pub fn serve(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        daemon: Arc<dyn Authenticator>,
+    ) {
         tokio::spawn(serve(stream, Origin::Remote(self.clone(), daemon)));
     }
 }

@@ -6,6 +6,7 @@ use rswarm::api_listener::{DockerConnection, RemoteAccess};
 use rswarm::config::{Config, DockerPort, Flags, Otlp};
 use rswarm::idle_memory;
 use rswarm::task_sockets::TaskSocket;
+use rswarm_control::access::Caller;
 use rswarm_control::model::Identity;
 use rswarm_docker_api::{Authenticator, RemoteClients, TlsFiles, TlsPort};
 use rswarm_metrics::OtlpEndpoint;
@@ -46,7 +47,7 @@ pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
                 ended = rswarm::daemon::run(config, sender, remote_sender) => ended,
                 () = serve_docker_api(&docker, daemon.clone()) => unreachable!("never completes"),
                 () = serve_docker_api_tls(port, daemon) => unreachable!("never completes"),
-                () = serve_docker_api_to_users(remote) => unreachable!("never completes"),
+                () = serve_http_apis_to_users(remote) => unreachable!("never completes"),
                 () = metrics => unreachable!("never completes"),
                 () = exported => unreachable!("never completes"),
                 () = serve_docker_api_in_containers(sockets) => unreachable!("never completes"),
@@ -91,11 +92,18 @@ async fn serve_docker_api_tls(port: Option<TlsPort>, daemon: PathBuf) {
     std::future::pending().await
 }
 
-/// Serves the Docker API on the connections that the daemon accepts at `api-addr`.
-async fn serve_docker_api_to_users(mut connections: mpsc::Receiver<DockerConnection>) {
+/// Serves the Docker and Kubernetes APIs on the connections that the daemon accepts at `api-addr`.
+async fn serve_http_apis_to_users(mut connections: mpsc::Receiver<DockerConnection>) {
     let clients = RemoteClients::default();
     while let Some(DockerConnection { stream, access }) = connections.recv().await {
-        clients.serve(stream, Arc::new(DaemonAuthenticator(access)));
+        let (clients, daemon) = (clients.clone(), Arc::new(DaemonAuthenticator(access)));
+        tokio::spawn(async move {
+            match rswarm_kube_api::detect_client(stream).await {
+                Ok((true, stream)) => rswarm_kube_api::serve(stream, daemon).await,
+                Ok((false, stream)) => clients.serve(stream, daemon),
+                Err(error) => tracing::debug!(%error, "a client of api-addr sent no request"),
+            }
+        });
     }
     std::future::pending().await
 }
@@ -104,6 +112,16 @@ struct DaemonAuthenticator(RemoteAccess);
 
 impl Authenticator for DaemonAuthenticator {
     fn authenticate(&self, headers: &tonic::codegen::http::HeaderMap) -> Result<Identity, tonic::Status> {
+        Ok(self.0.authenticate(headers)?.identity)
+    }
+
+    fn connect(&self, identity: Identity) -> std::io::Result<tokio::net::UnixStream> {
+        self.0.connect(identity)
+    }
+}
+
+impl rswarm_kube_api::Authenticator for DaemonAuthenticator {
+    fn authenticate(&self, headers: &tonic::codegen::http::HeaderMap) -> Result<Caller, tonic::Status> {
         self.0.authenticate(headers)
     }
 

@@ -38,7 +38,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// A Docker client's connection. It is closed when the client loses a permission that its request may use.
+/// A Docker or Kubernetes client's connection. It is closed when the client loses a permission that its request may use.
 pub struct DockerConnection {
     /// Plaintext HTTP/1.1.
     pub stream: UnixStream,
@@ -58,7 +58,7 @@ pub struct RemoteAccess {
 
 impl RemoteAccess {
     /// The client of a request with these headers. A certificate takes precedence over a token.
-    pub fn authenticate(&self, headers: &HeaderMap) -> Result<Identity, Status> {
+    pub fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, Status> {
         let state = local_cluster(&self.daemon)?.state();
         let header = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
         let identity = match header(AUTHORIZATION.as_str()) {
@@ -75,8 +75,10 @@ impl RemoteAccess {
         caller.scope = (!matches!(scope, "" | ALL_NAMESPACES)).then(|| scope.to_owned());
         // Only editors take over a connection. The gRPC calls behind any request are checked separately.
         let is_hijack = headers.contains_key(UPGRADE) && caller.require_in_scope(Action::Exec).is_ok();
-        self.latest.send_replace(Some((caller, if is_hijack { Action::Exec } else { Action::ReadObjects })));
-        Ok(identity)
+        let action = if is_hijack { Action::Exec } else { Action::ReadObjects };
+        self.latest.send_replace(Some((caller.clone(), action)));
+        caller.identity = identity;
+        Ok(caller)
     }
 
     /// Opens a gRPC connection to the daemon for an authenticated client.

@@ -1,5 +1,5 @@
-//! The `api-addr` listener of a manager: one TLS port for gRPC and the Docker API. It follows the cluster's setting,
-//! the node's role and the root certificate while the daemon runs.
+//! The `api-addr` listener of a manager: one TLS port for gRPC and the Docker and Kubernetes APIs. It follows the
+//! cluster's setting, the node's role and the root certificate while the daemon runs.
 
 mod connection;
 mod server_tls;

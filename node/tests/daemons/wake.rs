@@ -55,7 +55,7 @@ fn no_first_request_is_lost_when_the_leader_dies() {
 }
 
 #[test]
-#[ignore = "takes a minute; .ci/full runs it"]
+#[ignore = "takes minutes; .ci/full runs it"]
 fn none_of_ten_thousand_first_requests_is_lost() {
     wake_while_the_leader_dies(20, 5);
 }

@@ -1,0 +1,103 @@
+//! Serves one client connection, and authenticates each of its requests.
+
+use crate::call::Call;
+use crate::error::{ApiError, Result};
+use crate::response::{self, Response};
+use crate::routes;
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, HeaderValue, Request, StatusCode};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use rswarm_client::{Client, Connection};
+use rswarm_control::access::Caller;
+use rswarm_control::model::{ALL_NAMESPACES, Identity};
+use rswarm_proto::headers::NAMESPACE;
+use std::convert::Infallible;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::UnixStream;
+
+/// The time limit for the next request's headers. client-go closes an idle connection first, after 90 s.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(120);
+const HEADER_BYTES_MAX: usize = 128 << 10;
+
+/// The daemon's side of one connection to `api-addr`.
+pub trait Authenticator: Send + Sync {
+    /// Identifies the client by its certificate, or by the `Authorization` header of a request.
+    fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, tonic::Status>;
+
+    /// Connects to the daemon with the permissions of `identity`.
+    fn connect(&self, identity: Identity) -> io::Result<UnixStream>;
+}
+
+/// Serves requests until the connection closes. The daemon terminates TLS, limits the number of connections, and closes
+/// those that lose a permission.
+pub async fn serve(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    daemon: Arc<dyn Authenticator>,
+) {
+    let session = Arc::new(Session { daemon, previous: Mutex::default() });
+    let served = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(HEADER_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service_fn(move |request| session.clone().respond(request)))
+        .with_upgrades();
+    if let Err(error) = served.await {
+        tracing::debug!(%error, "Kubernetes API connection failed");
+    }
+}
+
+struct Session {
+    daemon: Arc<dyn Authenticator>,
+    /// The latest request's connection to the daemon.
+    previous: Mutex<Option<(Identity, Client)>>,
+}
+
+impl Session {
+    fn respond(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> BoxFuture<'static, Result<Response, Infallible>> {
+        Box::pin(async move {
+            let (result, warnings) = match self.accept(request).await {
+                Ok(mut call) => (routes::dispatch(&mut call).await, call.warnings),
+                Err(error) => (Err(error), Vec::new()),
+            };
+            let mut response = result.unwrap_or_else(|error| response::json(error.status, &error.to_json()));
+            response::add_warnings(&mut response, &warnings);
+            Ok(response)
+        })
+    }
+
+    async fn accept(&self, mut request: Request<Incoming>) -> Result<Call> {
+        request.headers_mut().insert(NAMESPACE, HeaderValue::from_static(ALL_NAMESPACES));
+        let mut caller = self.daemon.authenticate(request.headers())?;
+        // Ignoring `--as` would run the request with more permissions than the user intends.
+        if request.headers().keys().any(|name| name.as_str().starts_with("impersonate-")) {
+            return Err(ApiError::new(
+                StatusCode::FORBIDDEN,
+                "impersonation is not supported; use that user's own credentials",
+            ));
+        }
+        caller.identity.front_end = "kubernetes".into();
+        let client = self.client_for(&caller.identity)?;
+        Call::receive(request, caller, client).await
+    }
+
+    fn client_for(&self, identity: &Identity) -> Result<Client> {
+        match &mut *self.previous.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some((previous, client)) if previous == identity => Ok(client.clone()),
+            previous => {
+                let (daemon, own) = (self.daemon.clone(), identity.clone());
+                let connection = Connection::with_connector(Box::new(move || daemon.connect(own.clone())));
+                let client = connection.with_namespace(ALL_NAMESPACES)?.client(None);
+                Ok(previous.insert((identity.clone(), client)).1.clone())
+            }
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Errors, which clients receive as `Status` objects.
+
+use http::StatusCode;
+use rswarm_control::admission::Rejection;
+use serde_json::{Value, json};
+use tonic::Code;
+
+pub(crate) type Result<T, E = ApiError> = std::result::Result<T, E>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ApiError {
+    pub status: StatusCode,
+    /// The machine-readable cause, on which clients act.
+    pub reason: &'static str,
+    pub message: String,
+}
+
+impl ApiError {
+    pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        let reason = match status.as_u16() {
+            400 => "BadRequest",
+            401 => "Unauthorized",
+            403 => "Forbidden",
+            404 => "NotFound",
+            405 => "MethodNotAllowed",
+            406 => "NotAcceptable",
+            408 | 504 => "Timeout",
+            409 => "Conflict",
+            410 => "Expired",
+            413 => "RequestEntityTooLarge",
+            415 => "UnsupportedMediaType",
+            422 => "Invalid",
+            429 => "TooManyRequests",
+            503 => "ServiceUnavailable",
+            _ => "InternalError",
+        };
+        Self { status, reason, message: message.into() }
+    }
+
+    pub fn bad_request(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
+    }
+
+    pub fn invalid(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::UNPROCESSABLE_ENTITY, message)
+    }
+
+    pub fn internal(cause: impl ToString) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, cause.to_string())
+    }
+
+    pub fn not_found(plural: &str, name: &str) -> Self {
+        Self::new(StatusCode::NOT_FOUND, format!("{plural} {name:?} not found"))
+    }
+
+    pub fn unknown_path() -> Self {
+        Self::new(StatusCode::NOT_FOUND, "the server could not find the requested resource")
+    }
+
+    pub fn already_exists(message: String) -> Self {
+        Self { status: StatusCode::CONFLICT, reason: "AlreadyExists", message }
+    }
+
+    pub fn to_json(&self) -> Value {
+        let message = self.message.replace(|it: char| it.is_control() && it != '\n', " ");
+        json!({
+            "apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Failure",
+            "code": self.status.as_u16(), "reason": self.reason, "message": message,
+        })
+    }
+}
+
+impl From<rswarm_client::Error> for ApiError {
+    fn from(error: rswarm_client::Error) -> Self {
+        let message = error.help.iter().fold(error.message, |cause, help| format!("{cause}; {help}"));
+        let status = match error.code {
+            Code::AlreadyExists => return Self::already_exists(message),
+            Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => {
+                StatusCode::UNPROCESSABLE_ENTITY
+            }
+            Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+            Code::PermissionDenied => StatusCode::FORBIDDEN,
+            Code::NotFound => StatusCode::NOT_FOUND,
+            Code::Aborted => StatusCode::CONFLICT,
+            Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+            Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Self::new(status, message)
+    }
+}
+
+impl From<tonic::Status> for ApiError {
+    fn from(status: tonic::Status) -> Self {
+        rswarm_client::Error::from(status).into()
+    }
+}
+
+impl From<Rejection> for ApiError {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::Denied(message) => Self::new(StatusCode::FORBIDDEN, message),
+            other => Self::invalid(other.to_string()),
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Gets and lists objects, as JSON, tables or metadata.
+
+use crate::call::{Call, Target};
+use crate::error::{ApiError, Result};
+use crate::filter::Filter;
+use crate::response::{self, Response};
+use crate::{recent_views, versions};
+use http::StatusCode;
+use rswarm_control::Timestamp;
+use rswarm_control::access::Action;
+use rswarm_control::state::State;
+use rswarm_kubernetes::json::{items_mut, object_mut};
+use rswarm_kubernetes::object::Object;
+use rswarm_kubernetes::resource::Resource;
+use rswarm_kubernetes::status;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+use tokio::sync::Semaphore;
+
+/// Limits the CPU and memory that lists take from the manager.
+static DERIVATIONS: Semaphore = Semaphore::const_new(4);
+
+/// Which objects a client wants, and in which form.
+#[derive(Clone)]
+pub(crate) struct Query {
+    pub resource: &'static Resource,
+    pub target: Target,
+    filter: Filter,
+    form: Form,
+}
+
+#[derive(Clone, Copy)]
+enum Form {
+    Objects,
+    Metadata,
+    Table { has_objects: bool },
+}
+
+pub(crate) async fn get(call: &mut Call, resource: &'static Resource) -> Result<Response> {
+    let query = Query::new(call, resource)?;
+    let view = call.view().await?;
+    let mut objects = query.select(&view).await?;
+    query.warn_about_placeholders(call, &view, &objects);
+    let object = objects.pop().ok_or_else(|| not_found(resource, &call.target.name))?;
+    Ok(response::json(StatusCode::OK, &query.render(object)))
+}
+
+/// Lists all objects at once, which the API allows whatever the `limit` is.
+pub(crate) async fn list(call: &mut Call, resource: &'static Resource) -> Result<Response> {
+    let query = Query::new(call, resource)?;
+    let view = call.view().await?;
+    if call.param("resourceVersionMatch") == Some("Exact")
+        && call.number("resourceVersion")? != Some(view.applied_index())
+    {
+        return Err(expired());
+    }
+    let objects = query.select(&view).await?;
+    query.warn_about_placeholders(call, &view, &objects);
+    recent_views::remember(&call.caller, &view);
+    derive(move || response::json(StatusCode::OK, &query.render_list(objects, view.applied_index()))).await
+}
+
+pub(crate) fn not_found(resource: &Resource, name: &str) -> ApiError {
+    ApiError::not_found(&group_resource(resource), name)
+}
+
+pub(crate) fn expired() -> ApiError {
+    ApiError::new(StatusCode::GONE, "too old resource version; list the objects again")
+}
+
+/// A resource's name in messages, such as `deployments.apps`.
+pub(crate) fn group_resource(resource: &Resource) -> String {
+    format!("{}.{}", resource.plural, resource.group()).trim_end_matches('.').to_owned()
+}
+
+/// Runs work that grows with the size of the cluster.
+async fn derive<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    let permit = DERIVATIONS.acquire().await;
+    Ok(tokio::task::spawn_blocking(move || (work(), permit)).await.map_err(ApiError::internal)?.0)
+}
+
+impl Query {
+    pub fn new(call: &Call, resource: &'static Resource) -> Result<Self> {
+        let form = if call.accepts("as=Table") {
+            Form::Table { has_objects: call.param("includeObject") == Some("Object") }
+        } else if call.accepts("as=PartialObjectMetadata") {
+            Form::Metadata
+        } else {
+            Form::Objects
+        };
+        Ok(Self { resource, target: call.target.clone(), filter: Filter::new(call)?, form })
+    }
+
+    /// A chart that hashes a Secret's value would otherwise hash its placeholder unnoticed.
+    fn warn_about_placeholders(&self, call: &mut Call, view: &State, objects: &[Object]) {
+        let is_hidden = |it: &Object| {
+            let is_readable =
+                view.manifest(it.namespace(), it.kind(), it.name()).is_some_and(|it| it.is_readable);
+            !(is_readable && call.caller.can(Action::WriteContent, it.namespace()))
+        };
+        if self.resource.kind == "Secret"
+            && matches!(self.form, Form::Objects)
+            && objects.iter().any(is_hidden)
+        {
+            call.warnings.push(
+                "Secrets are write-only, so their values are placeholders; only editors can read Helm's"
+                    .into(),
+            );
+        }
+    }
+
+    /// The matching objects of a view.
+    pub async fn select(&self, view: &Arc<State>) -> Result<Vec<Object>> {
+        let (Self { resource, target, filter, .. }, view) = (self.clone(), view.clone());
+        derive(move || {
+            let mut objects = match target.name.as_str() {
+                "" => status::list(&view, resource, target.namespace.as_deref()),
+                name => Vec::from_iter(status::get(&view, resource, target.namespace_or_empty(), name)),
+            };
+            objects.retain(|object| filter.matches(object));
+            objects
+        })
+        .await
+    }
+
+    pub fn render(&self, object: Object) -> Value {
+        match self.form {
+            Form::Objects => versions::convert(object, &self.target.api_version).0,
+            Form::Metadata => only_metadata(&object.0),
+            Form::Table { .. } => {
+                let version = object.at("metadata.resourceVersion").text().parse().unwrap_or_default();
+                self.render_list(vec![object], version)
+            }
+        }
+    }
+
+    /// An object with only this metadata, for a bookmark.
+    pub fn render_empty(&self, metadata: Value) -> Value {
+        let (api_version, kind) = self.item_type();
+        json!({"apiVersion": api_version, "kind": kind, "metadata": metadata})
+    }
+
+    fn item_type(&self) -> (&str, &str) {
+        match self.form {
+            Form::Objects => (&self.target.api_version, self.resource.kind),
+            Form::Metadata => ("meta.k8s.io/v1", "PartialObjectMetadata"),
+            Form::Table { .. } => ("meta.k8s.io/v1", "Table"),
+        }
+    }
+
+    fn render_list(&self, objects: Vec<Object>, version: u64) -> Value {
+        let mut list;
+        if let Form::Table { has_objects } = self.form {
+            let now = Timestamp(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
+            list = status::table(self.resource, &objects, now);
+            for row in items_mut(&mut list, "rows").iter_mut().filter(|_| !has_objects) {
+                row["object"] = only_metadata(&row["object"]);
+            }
+        } else {
+            let (api_version, kind) = self.item_type();
+            list = json!({"apiVersion": api_version, "kind": format!("{kind}List")});
+            list["items"] = objects.into_iter().map(|object| self.render(object)).collect();
+        }
+        set_version(&mut list, version);
+        list
+    }
+}
+
+pub(crate) fn set_version(object: &mut Value, index: u64) {
+    object_mut(object, "metadata")["resourceVersion"] = index.to_string().into();
+}
+
+fn only_metadata(object: &Value) -> Value {
+    json!({"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata", "metadata": object["metadata"]})
+}

@@ -1,0 +1,58 @@
+//! The views behind recent lists, from which a watch can continue without missing a change.
+
+use rswarm_control::access::Caller;
+use rswarm_control::state::State;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+/// Clients watch right after they list. Those that are too late get 410 and list again.
+const LIFETIME: Duration = Duration::from_secs(30);
+const VIEWS_MAX: usize = 64;
+
+struct Entry {
+    caller: Caller,
+    view: Arc<State>,
+    expires_at: Instant,
+}
+
+/// The entries, oldest first. One task removes them for as long as there are any.
+fn entries() -> MutexGuard<'static, VecDeque<Entry>> {
+    static ENTRIES: Mutex<VecDeque<Entry>> = Mutex::new(VecDeque::new());
+    ENTRIES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(crate) fn remember(caller: &Caller, view: &Arc<State>) {
+    let mut entries = entries();
+    if entries.is_empty() {
+        tokio::spawn(async {
+            while let Some(next) = remove_expired() {
+                sleep_until(next).await;
+            }
+        });
+    }
+    entries.retain(|it| it.view.applied_index() != view.applied_index() || it.caller != *caller);
+    if entries.len() >= VIEWS_MAX {
+        entries.pop_front();
+    }
+    entries.push_back(Entry {
+        caller: caller.clone(),
+        view: view.clone(),
+        expires_at: Instant::now() + LIFETIME,
+    });
+}
+
+/// The view that this caller, with the same grants, had at a log index.
+pub(crate) fn find(caller: &Caller, index: u64) -> Option<Arc<State>> {
+    entries()
+        .iter()
+        .find(|it| it.view.applied_index() == index && it.caller == *caller)
+        .map(|it| it.view.clone())
+}
+
+fn remove_expired() -> Option<Instant> {
+    let (mut entries, now) = (entries(), Instant::now());
+    entries.retain(|it| it.expires_at > now);
+    entries.front().map(|it| it.expires_at)
+}

@@ -1,0 +1,81 @@
+//! The calls to the daemon that read and write objects.
+
+use crate::call::Call;
+use crate::error::{ApiError, Result};
+use rswarm_client::Client;
+use rswarm_control::state::State;
+use rswarm_kubernetes::object::{Object, ObjectKey};
+use rswarm_proto::shared_view::ViewSlot;
+use rswarm_proto::v1 as pb;
+use rswarm_proto::v1::write_objects_request::Deletion;
+use rswarm_proto::v1::write_objects_response::Outcome;
+use std::sync::Arc;
+
+/// The object to delete, and the version that its manifest must have, if any.
+pub(crate) type Removal = (ObjectKey, Option<u64>);
+
+impl Call {
+    /// The caller's latest view.
+    pub async fn view(&self) -> Result<Arc<State>> {
+        // The response to a write contains the object too.
+        let reads_secrets = self.target.plural == "secrets" && self.method != http::Method::DELETE;
+        let secrets = reads_secrets.then(|| pb::KubernetesKey {
+            namespace: self.target.namespace_or_empty().into(),
+            kind: "Secret".into(),
+            name: self.target.name.clone(),
+        });
+        get_view(&self.client, pb::GetViewRequest { after_index: 0, secrets }).await
+    }
+}
+
+/// Waits for a view after a log index. If nothing changes for a while, it returns the current one.
+pub(crate) async fn view_after(client: &Client, after_index: u64) -> Result<Arc<State>> {
+    get_view(client, pb::GetViewRequest { after_index, secrets: None }).await
+}
+
+/// Stores an object in place of the manifest with this version, or of none. Returns it with its defaults.
+pub(crate) async fn put(call: &mut Call, object: &Object, version: Option<u64>) -> Result<Object> {
+    let objects = vec![pb::KubernetesObject { json: object.0.to_string(), version: version.or(Some(0)) }];
+    let outcomes = submit(call, pb::WriteObjectsRequest { objects, ..Default::default() }).await?;
+    let mut stored = outcomes.iter().filter_map(|outcome| outcome.json.parse().ok().map(Object));
+    stored
+        .find(|it| it.key() == object.key())
+        .ok_or_else(|| ApiError::internal("the leader did not return the object"))
+}
+
+pub(crate) async fn delete(call: &mut Call, objects: Vec<Removal>) -> Result<()> {
+    let deletions = objects.into_iter().map(|(ObjectKey { namespace, kind, name }, version)| Deletion {
+        key: Some(pb::KubernetesKey { namespace, kind, name }),
+        version,
+    });
+    let request = pb::WriteObjectsRequest { deletions: deletions.collect(), ..Default::default() };
+    match &submit(call, request).await?[..] {
+        [only] if only.change == "absent" && !call.target.name.is_empty() => {
+            Err(ApiError::not_found(&call.target.plural, &call.target.name))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn get_view(client: &Client, request: pb::GetViewRequest) -> Result<Arc<State>> {
+    let (request, slot) = ViewSlot::request(request);
+    client.kubernetes.clone().get_view(request).await?;
+    slot.take()
+        .ok_or_else(|| tonic::Status::unavailable("this manager has no current state; try again").into())
+}
+
+async fn submit(call: &mut Call, mut request: pb::WriteObjectsRequest) -> Result<Vec<Outcome>> {
+    request.dry_run = call.is_dry_run();
+    request.author = call.caller.identity.name.clone();
+    request.field_validation = call.param("fieldValidation").unwrap_or("Warn").into();
+    let response = call.client.kubernetes.write_objects(request).await?.into_inner();
+    let mut errors = Vec::new();
+    for diagnostic in response.diagnostics {
+        let object = diagnostic.key.map(|key| format!("{}/{}", key.kind, key.name)).unwrap_or_default();
+        let parts = [object, diagnostic.path, diagnostic.message].into_iter().filter(|it| !it.is_empty());
+        let list = if diagnostic.is_error { &mut errors } else { &mut call.warnings };
+        list.push(Vec::from_iter(parts).join(": "));
+    }
+    call.warnings.extend(response.warnings);
+    if errors.is_empty() { Ok(response.outcomes) } else { Err(ApiError::invalid(errors.join("\n"))) }
+}

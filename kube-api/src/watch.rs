@@ -1,0 +1,154 @@
+//! Watches, whose events are the differences between successive lists. A slow client gets fewer intermediate states,
+//! so nothing queues up.
+
+use crate::call::Call;
+use crate::error::{ApiError, Result};
+use crate::read::{self, Query};
+use crate::response::{self, Response};
+use crate::{recent_views, store};
+use bytes::Bytes;
+use rswarm_client::Client;
+use rswarm_control::access::Caller;
+use rswarm_control::state::State;
+use rswarm_kubernetes::object::{Object, ObjectKey};
+use rswarm_kubernetes::resource::Resource;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_stream::wrappers::ReceiverStream;
+
+const TIMEOUT_SECONDS_MAX: u64 = 3_600;
+/// A watch pauses this many times as long as its last list took, but at least [`PAUSE_MIN`].
+const PAUSE_FACTOR: u32 = 10;
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// The objects that the client has, by key and UID. JSON text takes a fraction of the memory of a tree.
+type Sent = BTreeMap<(ObjectKey, String), String>;
+
+struct Watch {
+    query: Query,
+    caller: Caller,
+    client: Client,
+    events: mpsc::Sender<Bytes>,
+    /// The log index of the client's list; `None` if it needs the current objects.
+    start: Option<u64>,
+    marks_initial_events: bool,
+    allows_bookmarks: bool,
+    deadline: Instant,
+}
+
+pub(crate) async fn serve(call: &Call, resource: &'static Resource) -> Result<Response> {
+    let (view, marks_initial_events) = (call.view().await?, call.flag("sendInitialEvents"));
+    let start = call.number("resourceVersion")?.filter(|index| *index != 0);
+    let start = start.or(call.param("sendInitialEvents").map(|_| view.applied_index()));
+    let seconds = call.number("timeoutSeconds")?.filter(|it| (1..TIMEOUT_SECONDS_MAX).contains(it));
+    let (events, receiver) = mpsc::channel(16);
+    let watch = Watch {
+        query: Query::new(call, resource)?,
+        caller: call.caller.clone(),
+        client: call.client.clone(),
+        events,
+        start: start.filter(|_| !marks_initial_events),
+        marks_initial_events,
+        allows_bookmarks: call.flag("allowWatchBookmarks"),
+        deadline: Instant::now() + Duration::from_secs(seconds.unwrap_or(TIMEOUT_SECONDS_MAX)),
+    };
+    tokio::spawn(async move {
+        let result = tokio::select! {
+            () = watch.events.closed() => return,
+            result = watch.follow(view) => result,
+        };
+        if let Err(error) = result {
+            watch.send("ERROR", &error.to_json()).await;
+        }
+    });
+    Ok(response::stream(response::JSON, ReceiverStream::new(receiver)))
+}
+
+impl Watch {
+    async fn follow(&self, mut view: Arc<State>) -> Result<()> {
+        if let Some(start) = self.start.filter(|start| *start != view.applied_index()) {
+            view = recent_views::find(&self.caller, start).ok_or_else(read::expired)?;
+        }
+        let mut sent = Sent::new();
+        let initial = diff(&mut sent, self.query.select(&view).await?)?;
+        self.send_changes(initial.into_iter().filter(|_| self.start.is_none()).collect()).await;
+        if self.marks_initial_events {
+            self.send_bookmark(&view, json!({"k8s.io/initial-events-end": "true"})).await;
+        }
+        while let Ok(next) =
+            timeout_at(self.deadline, store::view_after(&self.client, view.applied_index())).await
+        {
+            let (next, started_at) = (next?, Instant::now());
+            if next.applied_index() > view.applied_index() {
+                view = next;
+                let mut changes = diff(&mut sent, self.query.select(&view).await?)?;
+                // Informers ignore an event that does not change the version.
+                changes
+                    .iter_mut()
+                    .for_each(|(_, object)| read::set_version(&mut object.0, view.applied_index()));
+                self.send_changes(changes).await;
+            }
+            sleep((started_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        }
+        if self.allows_bookmarks {
+            recent_views::remember(&self.caller, &view);
+            self.send_bookmark(&view, json!({})).await;
+        }
+        Ok(())
+    }
+
+    async fn send_changes(&self, changes: Vec<(&'static str, Object)>) {
+        for (kind, object) in changes {
+            self.send(kind, &self.query.render(object)).await;
+        }
+    }
+
+    async fn send_bookmark(&self, view: &State, annotations: Value) {
+        let metadata =
+            json!({"resourceVersion": view.applied_index().to_string(), "annotations": annotations});
+        self.send("BOOKMARK", &self.query.render_empty(metadata)).await;
+    }
+
+    async fn send(&self, kind: &str, object: &Value) {
+        // The watch ends by itself when the client is gone.
+        let _ = self.events.send(format!("{{\"type\":\"{kind}\",\"object\":{object}}}\n").into()).await;
+    }
+}
+
+/// Replaces the sent objects, and returns the events. Deletions come first, since a new object can have an old name.
+fn diff(sent: &mut Sent, objects: Vec<Object>) -> Result<Vec<(&'static str, Object)>> {
+    let (mut former, mut changes) = (std::mem::take(sent), Vec::new());
+    for object in objects {
+        let (key, text) = ((object.key(), object.at("metadata.uid").text().to_owned()), object.0.to_string());
+        match former.remove(&key) {
+            None => changes.push(Ok(("ADDED", object))),
+            Some(old) if old != text => changes.push(Ok(("MODIFIED", object))),
+            Some(_) => {}
+        }
+        sent.insert(key, text);
+    }
+    let deleted = |text: String| Ok(("DELETED", Object(text.parse().map_err(ApiError::internal)?)));
+    former.into_values().map(deleted).chain(changes).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_changes_are_sent_and_a_replaced_object_is_deleted_first() {
+        let mut sent = Sent::new();
+        for (uid, status, expected) in
+            [("1", 1, "ADDED"), ("1", 1, ""), ("1", 2, "MODIFIED"), ("2", 2, "DELETED ADDED")]
+        {
+            let object = Object(json!({"metadata": {"name": "db-0", "uid": uid}, "status": status}));
+            let events = diff(&mut sent, vec![object]).expect("events");
+            assert_eq!(Vec::from_iter(events.iter().map(|it| it.0)).join(" "), expected);
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Creates, replaces, patches and deletes objects. The leader receives whole objects, with the version that they replace.
+
+use crate::call::{APPLY_PATCH, Call};
+use crate::error::{ApiError, Result};
+use crate::read::{self, Query, group_resource};
+use crate::response::{self, Response};
+use crate::{store, versions};
+use http::header::USER_AGENT;
+use http::{Method, StatusCode};
+use rswarm_control::state::State;
+use rswarm_kubernetes::json::{Json as _, object_mut};
+use rswarm_kubernetes::object::Object;
+use rswarm_kubernetes::resource::Resource;
+use rswarm_kubernetes::status;
+use rswarm_proto::secret::{encode_base36, random_bytes};
+use serde_json::Value;
+
+/// How often a change is repeated if another client changes the object first.
+const RETRIES_MAX: usize = 8;
+/// Names the latest writer of an object that has been applied on the server. It stands in for field ownership.
+const WRITER_ANNOTATION: &str = "rswarm.io/field-manager";
+/// The part of `generateName` that fits into a DNS label with the random suffix.
+const NAME_PREFIX_CHARS_MAX: usize = 58;
+
+pub(crate) async fn create(call: &mut Call, resource: &'static Resource) -> Result<Response> {
+    let mut object = Object(call.json()?);
+    let prefix: String =
+        object.at("metadata.generateName").text().chars().take(NAME_PREFIX_CHARS_MAX).collect();
+    call.target.name = match object.name() {
+        "" if prefix.is_empty() => {
+            return Err(ApiError::invalid("metadata.name or metadata.generateName is required"));
+        }
+        "" => prefix + &encode_base36(&random_bytes::<8>(), 5),
+        name => name.to_owned(),
+    };
+    // Copies of other objects often still have these.
+    for key in ["uid", "resourceVersion"] {
+        rswarm_kubernetes::json::remove(object_mut(&mut object.0, "metadata"), key);
+    }
+    let (code, object) = modify(call, resource, |_, _| Ok(object.clone())).await?;
+    Ok(response::json(code, &versions::convert(object, &call.target.api_version).0))
+}
+
+pub(crate) async fn update(call: &mut Call, resource: &'static Resource) -> Result<Response> {
+    let change = |call: &mut Call, current: Option<&Object>| match current {
+        _ if call.content_type() == APPLY_PATCH => apply(call, current),
+        None => Err(read::not_found(resource, &call.target.name)),
+        Some(_) if call.method == Method::PUT => Ok(Object(call.json()?)),
+        Some(current) => {
+            versions::check_lossless(current, &call.target.api_version)?;
+            let mut object = versions::convert(current.clone(), &call.target.api_version);
+            call.patch(&mut object).map(|()| object)
+        }
+    };
+    let (code, object) = modify(call, resource, change).await?;
+    Ok(response::json(code, &versions::convert(object, &call.target.api_version).0))
+}
+
+/// Deletes one object, or all that match the selectors.
+pub(crate) async fn delete(call: &mut Call, resource: &'static Resource) -> Result<Response> {
+    let (options, view) = (call.json()?, call.view().await?);
+    let objects = Query::new(call, resource)?.select(&view).await?;
+    if objects.is_empty() && !call.target.name.is_empty() {
+        return Err(read::not_found(resource, &call.target.name));
+    }
+    let orphans = options["propagationPolicy"].as_str().or(call.param("propagationPolicy")) == Some("Orphan")
+        || options["orphanDependents"].is_true()
+        || call.flag("orphanDependents");
+    let mut deletions = Vec::new();
+    for object in &objects {
+        if orphans && object.kind() != "Pod" && object.pod_template().is_some() {
+            return Err(ApiError::invalid(
+                "pods cannot outlive their workload; delete it without --cascade=orphan",
+            ));
+        }
+        let version = stored_version(&view, object)?;
+        check_preconditions(resource, object, version, &options["preconditions"])?;
+        deletions.push((object.key(), version.filter(|_| options["preconditions"].is_object())));
+    }
+    if !deletions.is_empty() {
+        store::delete(call, deletions).await?;
+    }
+    Ok(response::success(StatusCode::OK))
+}
+
+/// Stores what `change` makes of the call's current object, and returns the result.
+pub(crate) async fn modify(
+    call: &mut Call,
+    resource: &'static Resource,
+    change: impl Fn(&mut Call, Option<&Object>) -> Result<Object>,
+) -> Result<(StatusCode, Object)> {
+    let target = call.target.clone();
+    let find = |view: &State| status::get(view, resource, target.namespace_or_empty(), &target.name);
+    for _ in 0..=RETRIES_MAX {
+        call.warnings.clear();
+        let view = call.view().await?;
+        let current = find(&view);
+        if current.is_some() && call.method == Method::POST {
+            return Err(ApiError::already_exists(format!(
+                "{} {:?} already exists",
+                group_resource(resource),
+                target.name
+            )));
+        }
+        let version = current.as_ref().map_or(Ok(None), |it| stored_version(&view, it))?;
+        let mut object = change(call, current.as_ref())?;
+        match_target(call, resource, &mut object)?;
+        if let Some(current) = &current {
+            check_preconditions(resource, current, version, &object.0["metadata"])?;
+            if current.annotation(WRITER_ANNOTATION).is_some() && object != *current {
+                set_writer(call, &mut object);
+            }
+        }
+        let prepared = match store::put(call, &object, version).await {
+            Err(error) if error.status == StatusCode::CONFLICT => {
+                // A clash with an object of another kind does not go away.
+                if error.reason == "Conflict" || current.is_none() && find(&*call.view().await?).is_some() {
+                    continue;
+                }
+                return Err(error);
+            }
+            result => result?,
+        };
+        // The write has happened even if reading it back fails.
+        let stored =
+            if call.is_dry_run() { None } else { call.view().await.ok().and_then(|view| find(&view)) };
+        return Ok((
+            if current.is_some() { StatusCode::OK } else { StatusCode::CREATED },
+            stored.unwrap_or(prepared),
+        ));
+    }
+    Err(conflict(resource, &target.name))
+}
+
+/// Server-side apply without field ownership: the body replaces everything but an omitted replica count.
+fn apply(call: &mut Call, current: Option<&Object>) -> Result<Object> {
+    let mut object = Object(call.json()?);
+    set_writer(call, &mut object);
+    let Some(current) = current else { return Ok(object) };
+    if let Some(replicas) = current.0["spec"].get("replicas").filter(|_| object.at("spec.replicas").is_null())
+    {
+        object_mut(&mut object.0, "spec")["replicas"] = replicas.clone();
+    }
+    let writer = current.annotation(WRITER_ANNOTATION);
+    if writer != object.annotation(WRITER_ANNOTATION) {
+        call.warnings.push(format!(
+            "{} was last changed by {}; server-side apply replaces the whole object, including those changes",
+            current.key(),
+            writer.unwrap_or("another client")
+        ));
+    }
+    Ok(object)
+}
+
+fn set_writer(call: &Call, object: &mut Object) {
+    let agent = || call.headers.get(USER_AGENT)?.to_str().ok()?.split('/').next();
+    let writer: String =
+        call.param("fieldManager").or_else(agent).unwrap_or("unknown").chars().take(128).collect();
+    object_mut(object_mut(&mut object.0, "metadata"), "annotations")[WRITER_ANNOTATION] = writer.into();
+}
+
+/// Completes an object's type and name from the URL, and rejects one that contradicts it.
+fn match_target(call: &Call, resource: &Resource, object: &mut Object) -> Result<()> {
+    let set = |parent: &mut Value, key: &str, wanted: &str| {
+        if !wanted.is_empty() && !["", wanted].contains(&parent[key].text()) {
+            return Err(ApiError::bad_request(format!(
+                "the object's {key} differs from {wanted:?} in the URL"
+            )));
+        }
+        parent[key] = if wanted.is_empty() { Value::Null } else { wanted.into() };
+        Ok(())
+    };
+    if !object.0.is_object() {
+        return Err(ApiError::bad_request("the request must result in an object"));
+    }
+    set(&mut object.0, "apiVersion", &call.target.api_version)?;
+    set(&mut object.0, "kind", resource.kind)?;
+    let metadata = object_mut(&mut object.0, "metadata");
+    set(metadata, "name", &call.target.name)?;
+    set(metadata, "namespace", call.target.namespace_or_empty())
+}
+
+/// The version of an object's manifest. A namespace is the only writable object that can exist without one.
+fn stored_version(view: &State, object: &Object) -> Result<Option<u64>> {
+    let version = view.manifest(object.namespace(), object.kind(), object.name()).map(|it| it.version);
+    if version.is_none() && object.kind() != "Namespace" {
+        let message = format!(
+            "{} is read-only, because it was not created from a manifest; change its owner, or use the rswarm command",
+            object.key()
+        );
+        return Err(ApiError::new(StatusCode::FORBIDDEN, message));
+    }
+    Ok(version)
+}
+
+/// Checks the `uid` and `resourceVersion` that a client expects. A change of only the status is no conflict.
+fn check_preconditions(
+    resource: &Resource,
+    current: &Object,
+    stored: Option<u64>,
+    expected: &Value,
+) -> Result<()> {
+    let version = expected["resourceVersion"].text();
+    let is_current = version.is_empty() || version.parse().is_ok_and(|seen: u64| Some(seen) >= stored);
+    let is_same = ["", current.at("metadata.uid").text()].contains(&expected["uid"].text());
+    if is_current && is_same { Ok(()) } else { Err(conflict(resource, current.name())) }
+}
+
+fn conflict(resource: &Resource, name: &str) -> ApiError {
+    let message = format!(
+        "{} {name:?}: the object has been modified; apply your changes to the latest version and try again",
+        group_resource(resource)
+    );
+    ApiError::new(StatusCode::CONFLICT, message)
+}
