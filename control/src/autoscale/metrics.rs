@@ -65,7 +65,9 @@ pub(super) fn for_requests(
     let rate =
         |load: &RequestLoad| u128::from(load.started) * 1000 * UNIT / load.window.as_millis().max(1000);
     let total: u128 = gateways.current.iter().map(|(_, load)| rate(load)).sum();
-    let (each, rps) = (total / UNIT / ready.max(1) as u128, autoscale.policy.rps);
+    // The extra tasks of a rollout add no capacity.
+    let tenths = total * 10 / UNIT / ready.min(autoscale.replicas as usize).max(1) as u128;
+    let (each, rps) = (tenths as f64 / 10.0, autoscale.policy.rps);
     let at_most = is_complete(gateways).then_some(total);
     let gap = if at_most.is_some() { "" } else { ", but not every gateway reports" };
     Recommendation {

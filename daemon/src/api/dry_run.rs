@@ -160,7 +160,11 @@ impl Control {
                 let before = find_service(&state, &rollback.service).map_err(rejected)?;
                 rollback.service = before.id.to_string();
                 if rollback.to == 0 {
-                    rollback.to = before.previous.last().map_or(0, |former| former.number);
+                    rollback.to = before
+                        .previous
+                        .last()
+                        .filter(|_| before.canary().is_none())
+                        .map_or(0, |former| former.number);
                 }
                 Ok(Vec::new())
             }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The owner of the services and contents of objects that belong to no stack.
-const API_OWNER: &str = "kubernetes";
+pub(super) const API_OWNER: &str = "kubernetes-api";
 
 /// The sets of a namespace, by their manifests' owner and whether they are deployed with an editor's permissions.
 type Sets = BTreeMap<(String, bool), DeclaredSet>;

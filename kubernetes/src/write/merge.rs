@@ -204,9 +204,12 @@ impl Planner<'_> {
     fn record_template(&self, object: &Object, manifest: &mut Manifest) {
         let Some(template) = object.pod_template() else { return };
         let hash = template_hash(&template);
-        // An admin who only scales or labels a workload does not approve it. Anyone else's change to one that is not
-        // deployed yet has not been authorized.
-        let is_new = manifest.revisions.last().is_none_or(|it| it.hash != hash);
+        // An admin who only scales, labels or restarts a workload does not approve it. Anyone else's change to one that
+        // is not deployed yet has not been authorized.
+        let is_new = manifest.revisions.last().is_none_or(|it| {
+            let keeps_spec = || it.json.parse().is_ok_and(|old| Object(old).0["spec"] == template["spec"]);
+            it.hash != hash && !(self.caller.is_cluster_admin() && keeps_spec())
+        });
         if is_new || !manifest.blocked.is_empty() && !self.caller.is_cluster_admin() {
             manifest.is_restricted = !self.caller.is_cluster_admin();
         }

@@ -85,6 +85,12 @@ impl Write {
                 "too many objects (maximum {OBJECTS_MAX}); split them into several stacks"
             )));
         }
+        if self.stack == deploy::API_OWNER {
+            return Err(Rejection::Invalid(format!(
+                "the stack name {} is reserved; choose another with --stack",
+                self.stack
+            )));
+        }
         let complete = |key: &ObjectKey| {
             if Resource::for_kind(&key.kind).is_some_and(|it| !it.is_namespaced) {
                 return caller.require(Action::ManageNamespaces, ALL_NAMESPACES).map(|()| String::new());
@@ -130,7 +136,7 @@ impl Write {
     }
 
     fn covers_own_namespace(&self) -> bool {
-        self.prune || self.keys().next().is_none()
+        self.keys().next().is_none()
     }
 
     fn keys(&self) -> impl Iterator<Item = ObjectKey> {

@@ -41,7 +41,11 @@ pub(super) fn redact_last_applied(secret: &mut Object) {
     let key = secret.key();
     let annotations = object_mut(object_mut(&mut secret.0, "metadata"), "annotations");
     remove(annotations, LAST_APPLIED);
-    if let Ok(mut copy) = copy {
+    if let Ok(Value::Object(mut fields)) = copy {
+        // A misspelled field may hold values too.
+        let known = ["apiVersion", "kind", "metadata", "type", "immutable", "data", "stringData"];
+        fields.retain(|name, _| known.contains(&name.as_str()));
+        let mut copy = Value::Object(fields);
         redact(&mut copy, &key);
         annotations[LAST_APPLIED] = format!("{copy}\n").into();
     }

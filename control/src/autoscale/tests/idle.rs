@@ -55,6 +55,13 @@ fn a_manual_count_of_zero_stops_waking() {
 }
 
 #[test]
+fn an_update_runs_before_the_service_is_idle_again() {
+    let mut it = idle();
+    it.bed.update(with_task(web(1), |task| task.force = 1));
+    assert_eq!((it.run(10), it.running(), it.run(300)), (vec![], 1, vec![0]));
+}
+
+#[test]
 fn disabling_starts_an_idle_service() {
     let mut it = idle();
     it.bed.submit(&set_policy("web", None)).unwrap();

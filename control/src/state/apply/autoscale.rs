@@ -52,6 +52,15 @@ impl Transaction {
         Ok(())
     }
 
+    /// Starts an idle service, so that its update cannot succeed without having run.
+    pub(super) fn wake_for_update(&self, service: &mut Service) {
+        if service.is_idle()
+            && let Some(autoscale) = &mut service.autoscale
+        {
+            self.record_count(autoscale, 1, "woken to verify an update", None);
+        }
+    }
+
     fn service_to_scale(&self, id: ServiceId, version: Option<u64>) -> Result<Service, StaleProposal> {
         let service =
             version.map_or_else(|| self.require_service(id), |it| self.service_at_version(id, it))?;

@@ -91,10 +91,10 @@ fn a_cron_job_follows_its_suspend_field() {
 }
 
 #[test]
-fn a_stack_named_kubernetes_does_not_prune_the_workloads_of_the_api() {
+fn a_stack_with_the_name_of_the_api_does_not_prune_its_workloads() {
     let mut cluster = Cluster::new();
     cluster.write(api(&deployment("web", PLAIN)));
-    let set = DeclaredSet { owner: "kubernetes".into(), prune: true, ..DeclaredSet::default() };
+    let set = DeclaredSet { owner: "kubernetes-api".into(), prune: true, ..DeclaredSet::default() };
     let admitted = admission::admit(&cluster.state, &Request::ApplySet(set), NOW);
     cluster.commit(admitted.map(|(changes, _)| changes).unwrap_or_default());
     assert_eq!(cluster.state.services().count(), 1);
