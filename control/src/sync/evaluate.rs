@@ -9,6 +9,7 @@ use crate::state::{Change, State};
 use crate::time::Timestamp;
 use std::time::Duration;
 
+const CANARY_MESSAGE: &str = "a canary is being evaluated or awaits `rswarm service promote`";
 const FAILED_COMMITS_MAX: usize = 10;
 /// The shortest time between attempts to revert drift.
 const REVERT_RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -73,7 +74,12 @@ impl Evaluation<'_> {
 
     fn follow_rollout(&mut self, release: &Release, deadline: SyncDeadline) -> Option<Vec<Change>> {
         let remaining = deadline.remaining.saturating_sub(self.now.since(deadline.since.unwrap_or(self.now)));
-        match judge(self.state, self.stack, release, self.now) {
+        let verdict = judge(self.state, self.stack, release, self.now);
+        if self.stack.state == SyncState::Deploying {
+            self.stack.message =
+                if verdict == Verdict::Canary { CANARY_MESSAGE.into() } else { String::new() };
+        }
+        match verdict {
             Verdict::Succeeded => self.succeed(),
             Verdict::Failed(why) => return self.roll_back(&why),
             Verdict::Overridden(why) => self.fail(&format!("{why}; the stack stays as it is")),

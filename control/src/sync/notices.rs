@@ -29,6 +29,7 @@ pub(crate) fn describe_drift(sync: &GitSync, stack: &SyncedStack, now: Timestamp
     let outlook = match () {
         () if !stack.drift_error.is_empty() => format!("cannot revert that: {}", stack.drift_error),
         () if sync.paused => "reverts that after it is resumed".into(),
+        () if stack.deadline.is_some() => "reverts that only if its current deployment succeeds".into(),
         () => format!("reverts that in {}", format_seconds(delay)),
     };
     let objects = Vec::from_iter(stack.drift.iter().map(String::as_str)).join(", ");
