@@ -208,6 +208,7 @@ fn progress_lines(name: &str, progress: &pb::ServiceProgress, removal: bool, wan
 fn blocked_reason(progress: &pb::ServiceProgress) -> Option<&str> {
     let is_held = progress.state() == State::Converging
         && progress.tasks.is_empty()
+        && !progress.has_canary
         && progress.failing_task.is_empty()
         && !progress.message.is_empty();
     is_held.then_some(progress.message.as_str())

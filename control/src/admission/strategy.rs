@@ -113,9 +113,13 @@ pub(super) fn promote(state: &State, text: &str, now: Timestamp) -> AdmissionRes
     }
 }
 
-/// Checks that a rollback to the previous revision would end the service's canary, if it has one.
+/// Checks that a rollback to the previous revision would end the service's canary, and would not deploy an earlier
+/// canary that was never promoted.
 pub(super) fn check_rollback(service: &Service) -> Result<(), Rejection> {
-    match service.active_canary().and(service.stable()).map(|it| it.revision) {
+    let changes_tasks = service.previous.last().is_some_and(|it| it.spec.task != service.spec.task);
+    let canary = service.canary().filter(|_| changes_tasks || service.traffic_split().is_some());
+    // After the update, the stable revision is only known as the last good one.
+    match canary.and(service.last_good_revision()).map(|it| it.number) {
         Some(stable) if stable + 1 != service.revision => reject(format!(
             "the previous revision of service {0} is not the stable revision of its canary\nhelp: \
              `rswarm service rollback --to {stable} {0}` returns to the stable revision",

@@ -343,14 +343,16 @@ fn is_busy(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) ->
     due > builder.now
 }
 
-/// Whether an update waits for a slot in which the new spec has failed. With restarts in place, a crashing task keeps
-/// its slot busy, so one that has to be replaced does too, as in Kubernetes.
+/// Whether an update waits for a slot in which the new spec has failed. Services with restarts in place do, as in
+/// Kubernetes.
 fn awaits_recovery(state: &State, service: &Service, tasks: &[Arc<Task>]) -> bool {
     let tried = || tasks.iter().filter(|task| task.spec_version == service.spec_version);
     service.spec.task.restart.in_place
         && is_updating(service)
         && service.active_update_config().failure_action != FailureAction::Continue
-        && tried().any(|task| matches!(task.observed, Observed::Failed | Observed::Rejected))
+        && tried().any(|task| {
+            matches!(task.observed, Observed::Failed | Observed::Rejected) || task.container_restarts() > 0
+        })
         && !tried().any(|task| task.is_serving() || task.observed == Observed::Completed)
         && tried().all(|task| global::is_open(state, service, task.slot))
 }

@@ -83,7 +83,7 @@ fn anonymous_volume_warnings(state: &State, service: &Service) -> Vec<String> {
     {
         return Vec::new();
     }
-    let is_anonymous = |mount: &&Mount| matches!(mount, Mount::Volume { source, spec, .. } if source.is_empty() && spec.options.is_empty());
+    let is_anonymous = |mount: &&Mount| matches!(mount, Mount::Volume { source, spec, upload: None, .. } if source.is_empty() && spec.options.is_empty());
     let name = &service.spec.name;
     let targets = service.spec.task.mounts().filter(is_anonymous).map(Mount::target);
     let mut warnings: Vec<String> = targets

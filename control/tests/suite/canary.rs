@@ -164,6 +164,18 @@ fn a_second_update_replaces_only_the_canary_and_errors_restore_the_stable_revisi
 }
 
 #[test]
+fn a_rollback_after_promotion_does_not_deploy_a_discarded_canary() {
+    for config in [TENTH, BLUE_GREEN] {
+        let mut web = Web::routed();
+        web.start("image=bad", config);
+        web.start("image=v3", config);
+        web.promote().unwrap();
+        web.run(20);
+        assert!(web.roll_back(None).unwrap_err().contains("--to 1 web"));
+    }
+}
+
+#[test]
 fn too_little_traffic_is_inconclusive_until_someone_decides() {
     let mut web = Web::routed();
     web.start("image=v2", TENTH);

@@ -79,6 +79,7 @@ impl Transaction {
             service.spec_version += 1;
             service.version_since = self.proposed_at;
             service.expired_at = None;
+            self.wake_for_update(&mut service);
             // All of the service's tasks are placed again anyway.
             service.rebalance = None;
             if service.pending.is_none() {
