@@ -7,10 +7,11 @@ use crate::quantity::units;
 use crate::selector;
 use crate::translate::placement;
 use rswarm_control::model::{
-    ContainerSpec, Mount, Propagation, VolumeScope, VolumeSpec, is_volume_name, qualify,
+    ContainerSpec, Mount, Propagation, VolumeScope, VolumeSpec, is_volume_name, namespace_of, qualify,
 };
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use std::collections::BTreeSet;
 
 impl<'a> Pod<'a> {
     pub(super) fn mount_inline_storage(
@@ -57,7 +58,7 @@ impl<'a> Pod<'a> {
                 .diagnostics
                 .missing(reference, format!("PersistentVolumeClaim/{name} does not exist; create it"));
         }
-        let volume = if claim.is_null() { None } else { self.bind(claim, reference, mount) };
+        let volume = if claim.is_null() { None } else { self.bind(claim, reference, mount, &container.name) };
         if let Some(volume) = volume {
             let terms = volume.at("spec.nodeAffinity.required.nodeSelectorTerms");
             match terms
@@ -99,7 +100,13 @@ impl<'a> Pod<'a> {
     }
 
     /// The claim's PersistentVolume. Bindings are not stored, so an implicit one must be unambiguous or already in use.
-    fn bind(&mut self, claim: &Value, reference: &Field<'_>, mount: &Field<'_>) -> Option<&'a Object> {
+    fn bind(
+        &mut self,
+        claim: &Value,
+        reference: &Field<'_>,
+        mount: &Field<'_>,
+        container: &str,
+    ) -> Option<&'a Object> {
         if let Some(name) = claim["spec"]["volumeName"].as_str() {
             let volume = self.context.get("PersistentVolume", name);
             let volume = volume.filter(|it| it.0["spec"]["claimRef"].is_null() || is_reserved_for(it, claim));
@@ -115,34 +122,48 @@ impl<'a> Pod<'a> {
         if let Some(reserved) = all.iter().find(|it| is_reserved_for(it, claim)) {
             return Some(reserved);
         }
-        let candidates = self.candidates(claim);
+        let mut candidates = self.candidates(claim);
+        if candidates.is_empty() {
+            return None;
+        }
+        let (state, namespace) = (self.context.state, self.context.namespace);
         let service = self.context.state.service_by_name(&qualify(self.context.namespace, self.service_name));
         let target = absolute_path(mount["mountPath"].text());
         let own = qualify(self.context.namespace, &volume_name(claim["metadata"]["name"].text()));
-        let in_use = match service.and_then(|it| it.spec.task.mounts().find(|it| it.target() == target)) {
+        // Another container may have a different volume at the same path.
+        let mounts = || service.iter().flat_map(|it| it.spec.task.mounts());
+        let named = state
+            .services()
+            .flat_map(|it| it.spec.task.mounts())
+            .find(|it| matches!(it, Mount::Volume { source, .. } if *source == own));
+        let same = service.iter().flat_map(|it| &it.spec.task.containers).filter(|it| it.name == container);
+        let mut at_target = same.flat_map(|it| &it.mounts).chain(mounts());
+        let in_use = match named.or_else(|| at_target.find(|it| it.target() == target)) {
             Some(Mount::Volume { source, spec, .. }) if *source == own && spec.options.is_empty() => {
                 return None;
             }
-            Some(Mount::Volume { source, spec, .. }) if *source == own => candidates
-                .iter()
-                .find(|it| !it.0["spec"]["nfs"].is_null() && nfs_spec(&it.0["spec"]).options == spec.options),
-            Some(Mount::Bind { source, .. }) => {
-                candidates.iter().find(|it| host_path(&it.0["spec"]).as_ref() == Some(source))
-            }
-            _ => None,
+            Some(Mount::Volume { source, .. }) if *source != own => None,
+            mount => candidates.iter().copied().find(|it| mount.is_some_and(|mount| is_mount_of(mount, it))),
         };
+        if in_use.is_some() {
+            return in_use;
+        }
+        // The claims of other namespaces are not in the context, but their mounts show what they have bound.
+        let foreign = state.services().filter(|it| namespace_of(&it.spec.name) != namespace);
+        for mount in foreign.flat_map(|it| it.spec.task.mounts()) {
+            candidates.retain(|it| !is_mount_of(mount, it));
+        }
         let mut others = self.context.of_kind("PersistentVolumeClaim");
         others.retain(|it| {
             it.name() != claim["metadata"]["name"].text() && it.0["spec"]["volumeName"].is_null()
         });
-        let best = smallest(&candidates).filter(|best| {
+        let bound = smallest(&candidates).filter(|best| {
             let is_rival = |other: &&Object| {
                 smallest(&self.candidates(&other.0)).is_some_and(|it| it.name() == best.name())
             };
             !others.iter().any(is_rival)
         });
-        let bound = in_use.copied().or(best);
-        if bound.is_none() && !candidates.is_empty() {
+        if bound.is_none() {
             let message = "several claims or PersistentVolumes match, so the claim gets a new volume; set its volumeName to choose";
             self.diagnostics.warn(reference, message);
         }
@@ -152,6 +173,8 @@ impl<'a> Pod<'a> {
     /// The unreserved PersistentVolumes that satisfy a claim.
     fn candidates(&self, claim: &Value) -> Vec<&'a Object> {
         let (wanted, mut volumes) = (&claim["spec"], self.context.of_kind("PersistentVolume"));
+        let claims = self.context.of_kind("PersistentVolumeClaim");
+        let taken: BTreeSet<&str> = claims.iter().map(|it| it.0["spec"]["volumeName"].text()).collect();
         volumes.retain(|volume| {
             let spec = &volume.0["spec"];
             spec["claimRef"].is_null()
@@ -159,11 +182,7 @@ impl<'a> Pod<'a> {
                 && capacity(volume) >= units(&wanted["resources"]["requests"]["storage"])
                 && wanted["accessModes"].items().iter().all(|mode| spec["accessModes"].items().contains(mode))
                 && (wanted["selector"].is_null() || selector::matches(&wanted["selector"], volume.labels()))
-                && self
-                    .context
-                    .of_kind("PersistentVolumeClaim")
-                    .iter()
-                    .all(|it| it.0["spec"]["volumeName"] != volume.name())
+                && !taken.contains(volume.name())
         });
         volumes
     }
@@ -171,6 +190,15 @@ impl<'a> Pod<'a> {
 
 fn is_reserved_for(volume: &Object, claim: &Value) -> bool {
     ["namespace", "name"].into_iter().all(|key| volume.0["spec"]["claimRef"][key] == claim["metadata"][key])
+}
+
+fn is_mount_of(mount: &Mount, volume: &Object) -> bool {
+    let storage = &volume.0["spec"];
+    match mount {
+        Mount::Bind { source, .. } => host_path(storage).as_ref() == Some(source),
+        Mount::Volume { spec, .. } => !storage["nfs"].is_null() && nfs_spec(storage).options == spec.options,
+        Mount::Tmpfs { .. } => false,
+    }
 }
 
 fn capacity(volume: &Object) -> Option<u64> {
