@@ -308,7 +308,10 @@ impl TaskRunner {
         for index in 0..count {
             self.remove_container(task.container(index).to_string()).await?;
         }
-        self.overlay.detach(&task.to_string()).await.context("cannot remove the task's network")
+        self.overlay.detach(&task.to_string()).await.context("cannot remove the task's network")?;
+        let store = self.images.clone();
+        let release = move |index| store.release(&image_lease_holder(&task.container(index).to_string()));
+        run_blocking(move || (0..count).try_for_each(release)).await
     }
 
     async fn remove_container(&self, id: String) -> Result<()> {
@@ -317,9 +320,7 @@ impl TaskRunner {
         let (volumes, container) = (self.volumes.clone(), id.clone());
         let unmounted = crate::background::spawn_blocking(move || volumes.unmount(&container));
         unmounted.await.context("the volume store panicked")?;
-        self.remove_anonymous_volumes(Some(id.clone())).await?;
-        let (store, holder) = (self.images.clone(), image_lease_holder(&id));
-        run_blocking(move || store.release(&holder)).await
+        self.remove_anonymous_volumes(Some(id)).await
     }
 
     /// Removes the unused anonymous volumes of one container, or of all containers.
