@@ -110,7 +110,7 @@ fn kubectl_deploys_inspects_and_enters_a_workload() {
         "port-forward deploy/web 8080",
         "label nodes --all a=b",
     ] {
-        viewer.run(&format!("kubectl {script}")).rejected(1, &["role"]);
+        viewer.run(&format!("kubectl {script}")).rejected(1, &["may not"]);
     }
     admin.expect("kubectl drain -l disk=ssd; kubectl get nodes", "SchedulingDisabled");
     admin.expect(
