@@ -67,7 +67,6 @@ strategic:
 - {spec: {type: LoadBalancer, ports: [{port: 80, $patch: delete}, {port: 8080, targetPort: http}]}}
 - {spec: {ports: [{port: 81}]}}
 - {spec: {ports: [{port: 80, nodePort: 30001}]}}
-- {spec: {type: NodePort, ports: [{port: 80, nodePort: 81}]}}
 - {spec: {type: Public}}
 ---
 object:

@@ -11,7 +11,7 @@ use rswarm_formats::docker::network::network_struct;
 use rswarm_formats::docker::value::{Struct, Value};
 use rswarm_formats::docker::{get_ignoring_case, read};
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use tonic::Code;
 

@@ -137,6 +137,7 @@ fn other_defaults(type_name: &str, value: &Value) -> Option<Value> {
         "Namespace" => {
             json!({"metadata": {"labels": {"kubernetes.io/metadata.name": value["metadata"]["name"]}}})
         }
+        "PersistentVolumeClaim" => json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim"}),
         "PersistentVolumeClaimSpec" => json!({"volumeMode": "Filesystem"}),
         "PersistentVolumeSpec" => {
             json!({"volumeMode": "Filesystem", "persistentVolumeReclaimPolicy": "Retain"})

@@ -2,6 +2,7 @@
 
 use crate::diagnostic::Diagnostics;
 use crate::object::Field;
+use crate::resource::Resource;
 use crate::schema;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -64,7 +65,7 @@ impl SupportTable {
         value.list().iter().for_each(|item| self.check(type_name, item, diagnostics));
         for (name, field) in value.map().into_iter().filter(|(_, field)| !is_empty(field)) {
             let is_common =
-                matches!(name, "apiVersion" | "kind" | "metadata" | "spec") && value.path.is_empty();
+                matches!(name, "apiVersion" | "kind" | "metadata" | "spec") && Resource::for_kind(type_name).is_some();
             let declared = self.0.get(type_name).and_then(|fields| fields.get(name)).copied();
             match declared.or(is_common.then_some(Effect::Applied)) {
                 Some(Effect::Applied) => {

@@ -279,6 +279,7 @@ pub const ALL: &[Drill] = &[
     },
     Drill {
         nodes: 3,
+        load: releases::LOAD,
         check_programs: releases::check_programs,
         ..drill(
             "bad-release",

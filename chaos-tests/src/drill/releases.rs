@@ -11,7 +11,12 @@ use anyhow::{Context, Result, ensure};
 use super::load::{REQUEST_TIMEOUT, RequestRecord, Stream};
 use super::phases::DrillContext;
 use super::requests::RequestPlan;
+use super::{DEFAULT_LOAD, Load};
 use crate::git_server::GitServer;
+
+/// The drill sends its own requests, so the background load is light.
+pub const LOAD: Load =
+    Load { replicas: 2, virtual_ip: 10, published: 10, write_pause: Duration::from_secs(1), ..DEFAULT_LOAD };
 
 const SYNC: &str = "drill-sync";
 const SERVICE: &str = "drill-app_web";

@@ -59,6 +59,7 @@ actions! {
     ShareNetwork "network.share" Admin: "share networks",
     ManageGrants "grant.manage" Admin: "grant and revoke roles",
     ManageTokens "token.manage" Admin: "manage API tokens",
+    ManageSyncs "sync.manage" Admin: "add, change and remove git syncs",
     ReadAudit "audit.read" Admin: "read the audit log",
     ManageUsers "user.manage" Admin cluster: "manage users",
     ManageNamespaces "namespace.manage" Admin cluster: "manage namespaces, quotas and policies",

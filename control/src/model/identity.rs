@@ -44,6 +44,8 @@ declare! {
         Service = "service",
         /// By a worker's certificate.
         Node = "node",
+        /// As a sync, which runs in the leader.
+        Sync = "sync",
         /// Not at all.
         Anonymous = "anonymous",
     }

@@ -22,11 +22,12 @@ impl State {
         self.truncate_releases(&owner, Release::KEPT_MAX);
     }
 
-    /// Drops all but the last releases of an owner.
+    /// Drops all but the last releases of an owner. Unless all are dropped, a sync's last good release stays too.
     pub(super) fn truncate_releases(&mut self, owner: &str, count: usize) {
         let releases = self.releases_of(owner);
         let surplus: Vec<u64> = releases.iter().rev().skip(count).map(|release| release.number).collect();
-        for number in surplus {
+        let good = self.sync_of(owner).filter(|_| count > 0).map(|(_, stack)| stack.good_release);
+        for number in surplus.into_iter().filter(|number| Some(*number) != good) {
             self.releases.remove(&(owner.to_owned(), number));
         }
     }

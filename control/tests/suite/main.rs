@@ -8,15 +8,18 @@ macro_rules! say {
 }
 
 mod accounts;
+mod autoscale;
 mod backups;
 mod behaviours;
 mod blocking;
+mod canary;
 mod contents;
 mod cron;
 mod disk;
 mod host_access;
 mod imports;
 mod namespaces;
+mod ordered;
 mod plans;
 mod preemption;
 mod properties;
@@ -25,6 +28,7 @@ mod rollouts;
 mod scenarios;
 mod scheduled_stacks;
 mod sets;
+mod sync;
 mod updates;
 mod vocabulary;
 mod volume_histories;

@@ -29,7 +29,7 @@ impl From<&Event> for pb::Event {
         let Event { index, at, subject, action, name, attributes } = event;
         let (id, service, node) = match subject {
             Subject::Swarm => (String::new(), None, None),
-            Subject::CronJob | Subject::Backup => (name.to_wire(), None, None),
+            Subject::CronJob | Subject::Sync | Subject::Backup => (name.to_wire(), None, None),
             Subject::Node(id) => (id.to_wire(), None, None),
             Subject::Service(id) => (id.to_wire(), None, None),
             Subject::Network(id) => (id.to_wire(), None, None),
@@ -59,6 +59,7 @@ impl TryFrom<pb::Event> for Event {
         let subject = match wire.r#type.as_str() {
             "swarm" => Subject::Swarm,
             "cron" => Subject::CronJob,
+            "sync" => Subject::Sync,
             "backup" => Subject::Backup,
             "node" => Subject::Node(field("id", wire.id)?),
             "service" => Subject::Service(field("id", wire.id)?),
