@@ -4,7 +4,7 @@ use super::{AwaitedChange, Stage, has_running_container, isolated_status};
 use crate::admission;
 use crate::convergence;
 use crate::ids::ServiceId;
-use crate::model::{Canary, CanaryPhase, Condition, PendingSpec, Service};
+use crate::model::{Condition, PendingSpec, Service};
 use crate::orchestrator::{blocking_services, format_seconds, unmet_dependencies, was_rolled_back};
 use crate::plan::PlanBuilder;
 use crate::state::{Change, State};
@@ -95,10 +95,9 @@ pub(super) fn check(
     if let Some(why) = blockers.iter().find_map(failure) {
         return Some(DependencyFailure::Failed(format!("{DEPENDENCY_FAILED}: {why}")));
     }
-    // A migration can take arbitrarily long, and a canary has its own duration.
+    // A migration can take arbitrarily long, and so can the decision about a canary.
     let is_busy = |(other, condition): &(&Service, Condition)| {
-        let advances = |it: Canary| !it.config.duration.is_zero() && it.phase != CanaryPhase::Inconclusive;
-        other.canary().is_some_and(advances) && !other.is_settled()
+        other.canary().is_some() && !other.is_settled()
             || *condition == Condition::Completed && !other.is_gated() && has_running_container(state, other)
     };
     let timeout = service.desired_spec().update.progress_deadline;

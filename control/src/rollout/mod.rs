@@ -116,7 +116,16 @@ pub fn status(state: &State, id: ServiceId, awaited: AwaitedChange, now: Timesta
     Some(match gate::check(state, service, awaited.started_at, now) {
         Some(DependencyFailure::Failed(reason)) => Status { stage: Stage::Failed, reason, ..status },
         Some(DependencyFailure::Overdue(reason)) => Status { stage: Stage::TimedOut, reason, ..status },
-        None => status,
+        None => Status { stage: awaited_canary_stage(state, service, now).unwrap_or(status.stage), ..status },
+    })
+}
+
+/// The stage of a canary that a gated service waits for, if that canary waits for a decision.
+fn awaited_canary_stage(state: &State, service: &Service, now: Timestamp) -> Option<Stage> {
+    crate::orchestrator::blocking_services(state, service).into_iter().find_map(|(other, _)| {
+        other.active_canary()?;
+        let stage = isolated_status(state, other, AwaitedChange::default(), false, now)?.stage;
+        matches!(stage, Stage::CanaryReady | Stage::Inconclusive).then_some(stage)
     })
 }
 

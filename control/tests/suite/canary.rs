@@ -176,6 +176,24 @@ fn a_rollback_after_promotion_does_not_deploy_a_discarded_canary() {
 }
 
 #[test]
+fn a_dependent_waits_for_a_manual_promotion_beyond_its_deadline() {
+    let mut web = Web::routed();
+    web.start("image=v2", BLUE_GREEN);
+    let mut spec = spec("worker", 1, "v1");
+    spec.depends_on.insert("web".into(), Condition::Started);
+    spec.update.progress_deadline = Duration::from_secs(10);
+    web.submit(Request::CreateService { spec, networks: Vec::new() }).unwrap();
+    let worker = web.0.state.service_by_name("worker").unwrap().id;
+    let stage =
+        |web: &Web| rollout::status(&web.0.state, worker, AwaitedChange::default(), web.0.now).unwrap().stage;
+    web.run(30);
+    assert_eq!(stage(&web), Stage::CanaryReady);
+    web.promote().unwrap();
+    web.run(10);
+    assert_eq!(stage(&web), Stage::Succeeded);
+}
+
+#[test]
 fn too_little_traffic_is_inconclusive_until_someone_decides() {
     let mut web = Web::routed();
     web.start("image=v2", TENTH);
