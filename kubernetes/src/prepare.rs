@@ -84,6 +84,10 @@ fn prepare_known(
     if diagnostics.has_errors() {
         return;
     }
+    // Clients send a Pod back with the node on which it was placed.
+    if resource.kind == "Pod" && old.is_some_and(|old| old.at("spec.nodeName").is_null()) {
+        remove(object_mut(&mut object.0, "spec"), "nodeName");
+    }
     defaults::fill(object);
     validate::check(object, old, diagnostics);
     match resource.handling {

@@ -64,8 +64,8 @@ impl SupportTable {
     pub(crate) fn check(&self, type_name: &str, value: &Field<'_>, diagnostics: &mut Diagnostics) {
         value.list().iter().for_each(|item| self.check(type_name, item, diagnostics));
         for (name, field) in value.map().into_iter().filter(|(_, field)| !is_empty(field)) {
-            let is_common =
-                matches!(name, "apiVersion" | "kind" | "metadata" | "spec") && Resource::for_kind(type_name).is_some();
+            let is_common = matches!(name, "apiVersion" | "kind" | "metadata" | "spec")
+                && Resource::for_kind(type_name).is_some();
             let declared = self.0.get(type_name).and_then(|fields| fields.get(name)).copied();
             match declared.or(is_common.then_some(Effect::Applied)) {
                 Some(Effect::Applied) => {

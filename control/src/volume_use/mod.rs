@@ -298,14 +298,20 @@ pub(crate) fn runs_on_one_node(service: &Service) -> bool {
     }
 }
 
-/// Whether all replicas share the same files, as under Compose. False if the spec keeps replicas on separate nodes.
+/// Whether all replicas share the same files, as under Compose and Kubernetes. False if a Compose spec keeps replicas
+/// on separate nodes.
 fn shares_between_replicas(service: &Service) -> bool {
     let is_compose = service.declaration.as_ref().is_some_and(|declaration| declaration.compose.is_some());
     let placement = &service.spec.task.placement;
-    is_compose
-        && placement.max_per_node == 0
-        && !placement.affinities.iter().any(|rule| rule.is_exclusion_of(&service.spec.name))
-        && !service.endpoint.ports.iter().any(|port| port.mode == PortMode::Host)
+    let is_manifest = service
+        .declaration
+        .as_ref()
+        .is_some_and(|it| it.origin.starts_with(crate::model::Manifest::ORIGIN_PREFIX));
+    is_manifest
+        || is_compose
+            && placement.max_per_node == 0
+            && !placement.affinities.iter().any(|rule| rule.is_exclusion_of(&service.spec.name))
+            && !service.endpoint.ports.iter().any(|port| port.mode == PortMode::Host)
 }
 
 /// Whether the service is a standalone container created by `rswarm run`.

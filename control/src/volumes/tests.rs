@@ -22,6 +22,31 @@ fn mounting(name: &str, replicas: u32, volume: &str) -> ServiceSpec {
 }
 
 #[test]
+fn the_replicas_of_a_manifest_share_one_copy_of_a_claim_but_not_of_a_template() {
+    use crate::model::{DeclaredService, DeclaredSet, Manifest};
+    for (volume, expected_nodes) in [("data", 1), ("data-{{.Task.Slot}}", 2)] {
+        let mut testbed = Testbed::new();
+        testbed.node("n1", 1024);
+        testbed.node("n2", 1024);
+        testbed.upgrade();
+        let service = DeclaredService {
+            spec: mounting("db", 2, volume),
+            fields: Default::default(),
+            networks: Vec::new(),
+        };
+        let (owner, origin) = ("shop".into(), Manifest::ORIGIN_PREFIX.into());
+        let set = DeclaredSet { owner, origin, services: vec![service], ..Default::default() };
+        let (changes, _) =
+            crate::admission::admit(&testbed.state, &crate::admission::Request::ApplySet(set), testbed.now)
+                .unwrap();
+        testbed.commit(changes).unwrap();
+        testbed.tick();
+        let nodes = std::collections::BTreeSet::from_iter(testbed.state.tasks().filter_map(|task| task.node));
+        assert_eq!(nodes.len(), expected_nodes, "{volume}");
+    }
+}
+
+#[test]
 fn a_nodes_volumes_are_recorded_once_and_as_differences() {
     let mut testbed = Testbed::new();
     let node = testbed.node("n1", 1024);

@@ -70,6 +70,17 @@ fn a_selector_cannot_change() {
 }
 
 #[test]
+fn a_placed_pod_can_be_written_back() {
+    let old = objects(
+        "{apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {containers: [{name: a, image: a}]}}",
+    );
+    let (mut placed, mut diagnostics) = (old[0].clone(), Diagnostics::default());
+    placed.0["spec"]["nodeName"] = "n1".into();
+    prepare(&mut placed, old.first(), FieldValidation::Strict, &mut diagnostics);
+    assert_eq!((&placed, diagnostics), (&old[0], Diagnostics::default()));
+}
+
+#[test]
 fn every_declared_field_exists() {
     let declared = SUPPORT.0.iter().flat_map(|(name, fields)| fields.keys().map(move |field| (name, field)));
     let unknown: Vec<_> = declared.filter(|(name, field)| !schema::has_field(name, field)).collect();
