@@ -158,7 +158,15 @@ async fn fetch_cluster(client: &mut Client) -> Option<Cluster> {
         let (cron_jobs, backups) = (client.cron_jobs().await?, client.backup_policies().await?);
         let namespaces = client.namespaces.list_namespaces(pb::ListNamespacesRequest::default()).await?;
         let namespaces = namespaces.into_inner().namespaces;
-        Ok::<_, rswarm_client::Error>(Cluster { status, services, tasks, syncs, cron_jobs, backups, namespaces })
+        Ok::<_, rswarm_client::Error>(Cluster {
+            status,
+            services,
+            tasks,
+            syncs,
+            cron_jobs,
+            backups,
+            namespaces,
+        })
     };
     match timeout(CLUSTER_TIMEOUT, requested).await {
         Ok(Ok(cluster)) => Some(cluster),

@@ -30,19 +30,16 @@ pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
             "port-forward",
         ],
     ),
-    ("Kubernetes", &["apply", "delete", "convert"]),
+    ("Kubernetes", &["apply", "delete", "convert", "kubeconfig"]),
     ("Images", &["build", "builder", "commit", "image", "login", "logout"]),
-    (
-        "Access",
-        &["auth", "user", "role", "token", "kubeconfig", "namespace", "audit", "unlock", "unlock-key"],
-    ),
+    ("Access", &["auth", "user", "role", "token", "namespace", "audit", "unlock", "unlock-key"]),
     ("Testing", &["lab", "drill", "sim", "bench"]),
     ("Machine", &["context", "daemon", "prepare-shutdown", "completion"]),
 ];
 
 /// Commands and usage examples. The empty command is `rswarm` itself.
 pub const EXAMPLES: &[(&str, &[&str])] = &[
-    ("", &["rswarm init", "rswarm service create --name web --replicas 3 -p 8080:80 nginx"]),
+    ("", &["rswarm init"]),
     ("apply", &["rswarm apply -f manifests/", "rswarm apply -k overlays/prod --stack shop"]),
     ("attach", &["rswarm attach web.1"]),
     ("auth login", &["rswarm auth login n1", "rswarm auth login n1 --oidc --ca-hash HASH"]),

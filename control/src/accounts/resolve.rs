@@ -20,9 +20,11 @@ pub fn resolve(state: &State, identity: &Identity, now: WallTime) -> Result<Call
             check_usable(state, account, now).map_err(|problem| format!("token {name} is {problem}"))?;
             account.grants.clone()
         }
-        IdentityKind::Socket | IdentityKind::Service | IdentityKind::Node | IdentityKind::Sync | IdentityKind::Anonymous => {
-            identity.grants.clone()
-        }
+        IdentityKind::Socket
+        | IdentityKind::Service
+        | IdentityKind::Node
+        | IdentityKind::Sync
+        | IdentityKind::Anonymous => identity.grants.clone(),
     };
     Ok(Caller::new(identity.clone(), grants))
 }

@@ -48,7 +48,9 @@ impl pb::insight_server::Insight for Control {
                 ..response.map_err(failed)?.into()
             }));
         }
-        if r#type == "sync" || r#type.is_empty() && view.sync(&of).is_some() && find_any(&view, &of, "").is_err() {
+        if r#type == "sync"
+            || r#type.is_empty() && view.sync(&of).is_some() && find_any(&view, &of, "").is_err()
+        {
             let sync = rswarm_control::admission::find_sync(&view, &of).map_err(rejected)?;
             let explanation = rswarm_control::explain::explain_sync(&view, &sync, now);
             return Ok(Response::new(pb::Explanation { r#type: "sync".into(), ..explanation.into() }));

@@ -158,9 +158,9 @@ fn released_snapshot_encodings_stay_readable() {
                 let drawn = Snapshot::sample().new_tree(&mut runner).expect("a state").current();
                 let mut bytes = Vec::new();
                 write_snapshot(&State::restore(drawn), &mut bytes).expect("a vector takes everything");
-                (records(&bytes) == wanted).then_some(bytes)
+                records(&bytes).is_superset(&(&wanted - &has)).then_some(bytes)
             });
-            BTreeMap::from([(name.clone(), all.expect("one of them has everything"))])
+            BTreeMap::from([(name.clone(), all.expect("one of them has the new kinds"))])
         });
     }
     for (version, name, bytes) in stored("snapshot") {
@@ -195,6 +195,8 @@ fn from_node() -> BTreeMap<String, Vec<u8>> {
         }),
         What::Heartbeat(pb::Heartbeat { sequence: 12, wall_ms: 0 }),
         What::Reports(pb::TaskReports { reports: vec![(&report).into()] }),
+        What::Load(Default::default()),
+        What::Wake(Default::default()),
         What::Taken(9),
         What::Missed(8),
         What::Papers(pb::Papers { trusted: vec!["d1".into(), "d2".into()], issuer: "d2".into() }),
