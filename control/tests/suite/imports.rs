@@ -61,7 +61,7 @@ fn read(folder: &Path, module: Option<&str>, imports: &mut Imports) {
     for entry in fs::read_dir(folder).expect("a folder of sources") {
         let path = entry.expect("an entry").path();
         let name = path.file_stem().expect("a name").to_string_lossy().into_owned();
-        if path.is_dir() {
+        if path.is_dir() && name != "tests" {
             read(&path, Some(module.unwrap_or(&name)), imports);
         } else if !["lib", "main", "tests", "testing"].contains(&name.as_str()) {
             let of = module.unwrap_or(&name).to_owned();
