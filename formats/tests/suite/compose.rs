@@ -809,7 +809,7 @@ fn a_kubernetes_manifest_gets_one_error_that_identifies_it() {
         let errors = diagnostics(&declared(&text), Outcome::Rejected);
         assert_eq!(errors.len(), 1, "{errors:?}");
         assert!(errors[0].starts_with("compose.yaml:2: kind: this is a Kubernetes manifest"), "{errors:?}");
-        assert!(errors[0].contains("docs/from-kubernetes.md"), "{errors:?}");
+        assert!(errors[0].contains("rswarm apply -f"), "{errors:?}");
     }
 }
 
