@@ -117,6 +117,14 @@ pub(super) fn promote(state: &State, text: &str, now: Timestamp) -> AdmissionRes
 /// canary that was never promoted.
 pub(super) fn check_rollback(service: &Service) -> Result<(), Rejection> {
     let changes_tasks = service.previous.last().is_some_and(|it| it.spec.task != service.spec.task);
+    let has_canaries = service.spec.strategy.is_some_and(|it| it.canary.is_some());
+    if has_canaries && changes_tasks && service.update_status.as_ref().is_some_and(|it| it.automatic) {
+        return reject(format!(
+            "service {0} was rolled back automatically, so its previous revision is the one that failed\nhelp: \
+             choose one of `rswarm service history {0}` with --to",
+            service.spec.name
+        ));
+    }
     let canary = service.canary().filter(|_| changes_tasks || service.traffic_split().is_some());
     // After the update, the stable revision is only known as the last good one.
     match canary.and(service.last_good_revision()).map(|it| it.number) {

@@ -194,6 +194,15 @@ fn a_dependent_waits_for_a_manual_promotion_beyond_its_deadline() {
 }
 
 #[test]
+fn a_second_rollback_does_not_deploy_the_canary_that_failed() {
+    let mut web = Web::routed();
+    web.update("", |it| it.canary = Some(TENTH)).unwrap();
+    web.update("image=broken", |_| ()).unwrap();
+    web.run(12);
+    assert!(web.roll_back(None).unwrap_err().contains("rolled back automatically"));
+}
+
+#[test]
 fn too_little_traffic_is_inconclusive_until_someone_decides() {
     let mut web = Web::routed();
     web.start("image=v2", TENTH);
