@@ -2,7 +2,7 @@
 
 use crate::error::{ApiError, Result};
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE};
+use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::body::{Body as _, Incoming};
@@ -13,6 +13,7 @@ use rswarm_kubernetes::json::Json as _;
 use rswarm_kubernetes::manifest::Reader;
 use rswarm_kubernetes::object::Object;
 use rswarm_kubernetes::{patch, schema};
+use rswarm_proto::v1 as pb;
 use serde_json::Value;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -23,10 +24,9 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bodies above this size need a permit, which bounds their memory.
 const LARGE_BODY_BYTES: u64 = 64 << 10;
 static LARGE_BODIES: Semaphore = Semaphore::const_new(8);
+const FIELD_MANAGER_CHARS_MAX: usize = 128;
 
-pub(crate) const APPLY_PATCH: &str = "application/apply-patch+yaml";
-/// Names the latest writer of an object that has been applied on the server. It stands in for field ownership.
-pub(crate) const WRITER_ANNOTATION: &str = "rswarm.io/field-manager";
+const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
 pub(crate) struct Call {
     pub caller: Caller,
@@ -135,6 +135,35 @@ impl Call {
         self.param("dryRun").is_some()
             || (self.method == Method::DELETE || self.target.subresource == "eviction")
                 && self.json().is_ok_and(is_set)
+    }
+
+    /// Whether the body is a configuration for server-side apply.
+    pub fn is_apply(&self) -> bool {
+        self.method == Method::PATCH
+            && self.content_type() == APPLY_PATCH
+            && self.target.subresource.is_empty()
+    }
+
+    /// Who owns the fields that the call sets. Unless it applies, the name defaults to that of the client's program.
+    pub fn field_manager(&self) -> Result<pb::KubernetesFieldManager> {
+        let (apply, force) = (self.is_apply(), self.flag("force"));
+        let agent = self.headers.get(USER_AGENT).and_then(|it| it.to_str().ok()?.split('/').next());
+        let name = match self.param("fieldManager").unwrap_or_default() {
+            "" if apply => {
+                return Err(ApiError::invalid("server-side apply needs the parameter fieldManager"));
+            }
+            "" => agent.unwrap_or("unknown").chars().take(FIELD_MANAGER_CHARS_MAX).collect(),
+            name if name.chars().count() > FIELD_MANAGER_CHARS_MAX || name.contains(char::is_control) => {
+                return Err(ApiError::invalid(format!(
+                    "fieldManager must have at most {FIELD_MANAGER_CHARS_MAX} printable characters"
+                )));
+            }
+            name => name.to_owned(),
+        };
+        if force && self.content_type() != APPLY_PATCH {
+            return Err(ApiError::invalid("the parameter force is only for server-side apply"));
+        }
+        Ok(pb::KubernetesFieldManager { name, apply, force, subresource: self.target.subresource.clone() })
     }
 
     pub fn accepts(&self, text: &str) -> bool {

@@ -2,6 +2,7 @@
 
 use http::StatusCode;
 use rswarm_control::admission::Rejection;
+use rswarm_proto::v1::write_objects_response::Conflict;
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -13,6 +14,8 @@ pub(crate) struct ApiError {
     /// The machine-readable cause, on which clients act.
     pub reason: &'static str,
     pub message: String,
+    /// The `StatusCause` of each conflict of a server-side apply.
+    pub causes: Vec<Value>,
 }
 
 impl ApiError {
@@ -34,7 +37,7 @@ impl ApiError {
             503 => "ServiceUnavailable",
             _ => "InternalError",
         };
-        Self { status, reason, message: message.into() }
+        Self { status, reason, message: message.into(), causes: Vec::new() }
     }
 
     pub fn bad_request(message: impl Into<String>) -> Self {
@@ -58,15 +61,39 @@ impl ApiError {
     }
 
     pub fn already_exists(message: String) -> Self {
-        Self { status: StatusCode::CONFLICT, reason: "AlreadyExists", message }
+        Self { reason: "AlreadyExists", ..Self::new(StatusCode::CONFLICT, message) }
+    }
+
+    /// Has the wording of Kubernetes, which scripts and guides rely on.
+    pub fn apply_conflict(conflicts: &[Conflict]) -> Self {
+        let of_manager = |all: &[Conflict]| {
+            let paths = Vec::from_iter(all.iter().map(|it| it.path.as_str()));
+            format!("conflicts with {}:\n- {}", all[0].manager, paths.join("\n- "))
+        };
+        let message = match conflicts {
+            [only] => format!("Apply failed with 1 conflict: conflict with {}: {}", only.manager, only.path),
+            all => {
+                let lists = Vec::from_iter(all.chunk_by(|a, b| a.manager == b.manager).map(of_manager));
+                format!("Apply failed with {} conflicts: {}", all.len(), lists.join("\n"))
+            }
+        };
+        let cause = |it: &Conflict| {
+            let message = format!("conflict with {}", it.manager);
+            json!({"reason": "FieldManagerConflict", "message": message, "field": it.path})
+        };
+        Self { causes: conflicts.iter().map(cause).collect(), ..Self::new(StatusCode::CONFLICT, message) }
     }
 
     pub fn to_json(&self) -> Value {
         let message = self.message.replace(|it: char| it.is_control() && it != '\n', " ");
-        json!({
+        let mut status = json!({
             "apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Failure",
             "code": self.status.as_u16(), "reason": self.reason, "message": message,
-        })
+        });
+        if !self.causes.is_empty() {
+            status["details"] = json!({"causes": self.causes});
+        }
+        status
     }
 }
 

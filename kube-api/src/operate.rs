@@ -1,8 +1,8 @@
 //! `kubectl scale` and `rollout restart` for callers who may not rewrite a workload. They become the native requests,
 //! which need only the operator role and leave the manifest as it is.
 
-use crate::call::{Call, WRITER_ANNOTATION};
-use crate::error::{ApiError, Result};
+use crate::call::Call;
+use crate::error::Result;
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::host_access;
 use rswarm_control::model::{Manifest, Service, qualify};
@@ -49,13 +49,9 @@ impl<'a> Operation<'a> {
     }
 
     pub(crate) async fn run(self, call: &mut Call) -> Result<()> {
-        let Manifest { namespace, kind, name, blocked, .. } = self.manifest;
         let action =
             if self.change == Change::Restart { Action::RestartService } else { Action::ScaleService };
-        call.caller.require(action, namespace)?;
-        if !blocked.is_empty() {
-            return Err(ApiError::invalid(format!("{kind}/{name} is not in effect: {blocked}")));
-        }
+        call.caller.require(action, &self.manifest.namespace)?;
         if call.is_dry_run() {
             return Ok(());
         }
@@ -94,10 +90,9 @@ fn classify(current: &Object, new: &Object) -> Option<Change> {
         let mut rest = object.0.clone();
         remove(&mut rest, "status");
         let metadata = object_mut(&mut rest, "metadata");
-        for key in ["uid", "resourceVersion"] {
+        for key in ["uid", "resourceVersion", "managedFields"] {
             remove(metadata, key);
         }
-        remove(object_mut(metadata, "annotations"), WRITER_ANNOTATION);
         let count = remove(object_mut(&mut rest, "spec"), "replicas");
         let annotations =
             ["spec", "template", "metadata", "annotations"].into_iter().fold(&mut rest, object_mut);

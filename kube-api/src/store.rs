@@ -36,7 +36,9 @@ pub(crate) async fn view_after(client: &Client, after_index: u64) -> Result<Arc<
 /// Stores an object in place of the manifest with this version, or of none. Returns it with its defaults.
 pub(crate) async fn put(call: &mut Call, object: &Object, version: Option<u64>) -> Result<Object> {
     let objects = vec![pb::KubernetesObject { json: object.0.to_string(), version: version.or(Some(0)) }];
-    let outcomes = submit(call, pb::WriteObjectsRequest { objects, ..Default::default() }).await?;
+    let field_manager = Some(call.field_manager()?);
+    let outcomes =
+        submit(call, pb::WriteObjectsRequest { objects, field_manager, ..Default::default() }).await?;
     let mut stored = outcomes.iter().filter_map(|outcome| outcome.json.parse().ok().map(Object));
     stored
         .find(|it| it.key() == object.key())
@@ -73,6 +75,9 @@ async fn submit(call: &mut Call, mut request: pb::WriteObjectsRequest) -> Result
     request.author = call.caller.identity.name.clone();
     request.field_validation = call.param("fieldValidation").unwrap_or("Warn").into();
     let response = call.client.kubernetes.write_objects(request).await?.into_inner();
+    if !response.conflicts.is_empty() {
+        return Err(ApiError::apply_conflict(&response.conflicts));
+    }
     let mut errors = Vec::new();
     for diagnostic in response.diagnostics {
         let object = diagnostic.key.map(|key| format!("{}/{}", key.kind, key.name)).unwrap_or_default();

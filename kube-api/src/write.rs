@@ -1,17 +1,18 @@
-//! Creates, replaces, patches and deletes objects. The leader receives whole objects, with the version that they replace.
+//! Creates, replaces, patches and deletes objects. The leader receives whole objects, or configurations to apply, with
+//! the version that they replace.
 
-use crate::call::{APPLY_PATCH, Call, WRITER_ANNOTATION};
+use crate::call::Call;
 use crate::error::{ApiError, Result};
 use crate::read::{self, Query, group_resource};
 use crate::response::{self, Response};
 use crate::{store, versions};
-use http::header::USER_AGENT;
 use http::{Method, StatusCode};
 use rswarm_control::state::State;
 use rswarm_kubernetes::json::{Json as _, object_mut};
 use rswarm_kubernetes::object::Object;
 use rswarm_kubernetes::resource::Resource;
 use rswarm_kubernetes::status;
+use rswarm_kubernetes::write::dry_run_result;
 use rswarm_proto::secret::{encode_base36, random_bytes};
 use serde_json::Value;
 
@@ -41,7 +42,7 @@ pub(crate) async fn create(call: &mut Call, resource: &'static Resource) -> Resu
 
 pub(crate) async fn update(call: &mut Call, resource: &'static Resource) -> Result<Response> {
     let change = |call: &mut Call, current: Option<&Object>| match current {
-        _ if call.content_type() == APPLY_PATCH => apply(call, current),
+        _ if call.is_apply() => configuration(call),
         None => Err(read::not_found(resource, &call.target.name)),
         Some(_) if call.method == Method::PUT => Ok(Object(call.json()?)),
         Some(current) => {
@@ -105,16 +106,14 @@ pub(crate) async fn modify(
         match_target(call, resource, &mut object)?;
         if let Some(current) = &current {
             check_preconditions(resource, current, version, &object.0["metadata"])?;
-            if current.annotation(WRITER_ANNOTATION).is_some() && object != *current {
-                set_writer(call, &mut object);
-            }
         }
-        let result = match crate::operate::Operation::find(&call.caller, &view, current.as_ref(), &object) {
+        let operation = crate::operate::Operation::find(&call.caller, &view, current.as_ref(), &object);
+        let result = match operation.filter(|_| !call.is_apply()) {
             Some(operation) => operation.run(call).await.map(|()| object),
             None => store::put(call, &object, version).await,
         };
         let prepared = match result {
-            Err(error) if error.status == StatusCode::CONFLICT => {
+            Err(error) if error.status == StatusCode::CONFLICT && error.causes.is_empty() => {
                 // A clash with an object of another kind does not go away.
                 if error.reason == "Conflict" || current.is_none() && find(&*call.view().await?).is_some() {
                     continue;
@@ -124,8 +123,10 @@ pub(crate) async fn modify(
             result => result?,
         };
         // The write has happened even if reading it back fails.
-        let stored =
-            if call.is_dry_run() { None } else { call.view().await.ok().and_then(|view| find(&view)) };
+        let stored = match &current {
+            _ if !call.is_dry_run() => call.view().await.ok().and_then(|view| find(&view)),
+            current => current.as_ref().map(|it| dry_run_result(prepared.clone(), it)),
+        };
         return Ok((
             if current.is_some() { StatusCode::OK } else { StatusCode::CREATED },
             stored.unwrap_or(prepared),
@@ -134,31 +135,13 @@ pub(crate) async fn modify(
     Err(conflict(resource, &target.name))
 }
 
-/// Server-side apply without field ownership: the body replaces everything but an omitted replica count.
-fn apply(call: &mut Call, current: Option<&Object>) -> Result<Object> {
-    let mut object = Object(call.json()?);
-    set_writer(call, &mut object);
-    let Some(current) = current else { return Ok(object) };
-    if let Some(replicas) = current.0["spec"].get("replicas").filter(|_| object.at("spec.replicas").is_null())
-    {
-        object_mut(&mut object.0, "spec")["replicas"] = replicas.clone();
-    }
-    let writer = current.annotation(WRITER_ANNOTATION);
-    if writer != object.annotation(WRITER_ANNOTATION) {
-        call.warnings.push(format!(
-            "{} was last changed by {}; server-side apply replaces the whole object, including those changes",
-            current.key(),
-            writer.unwrap_or("another client")
-        ));
+/// The body of a server-side apply. The leader merges it, because only the leader can compare the values of Secrets.
+fn configuration(call: &Call) -> Result<Object> {
+    let object = Object(call.json()?);
+    if !object.at("metadata.managedFields").items().is_empty() {
+        return Err(ApiError::bad_request("metadata.managedFields must be nil"));
     }
     Ok(object)
-}
-
-fn set_writer(call: &Call, object: &mut Object) {
-    let agent = || call.headers.get(USER_AGENT)?.to_str().ok()?.split('/').next();
-    let writer: String =
-        call.param("fieldManager").or_else(agent).unwrap_or("unknown").chars().take(128).collect();
-    object_mut(object_mut(&mut object.0, "metadata"), "annotations")[WRITER_ANNOTATION] = writer.into();
 }
 
 /// Completes an object's type and name from the URL, and rejects one that contradicts it.

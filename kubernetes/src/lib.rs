@@ -11,6 +11,7 @@ pub mod json;
 pub mod kustomize;
 pub mod manifest;
 pub mod object;
+pub mod ownership;
 pub mod patch;
 mod prepare;
 pub mod quantity;

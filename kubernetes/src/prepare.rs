@@ -54,6 +54,18 @@ pub fn prepare(
     diagnostics.0.append(&mut own.0);
 }
 
+/// An object in the version in which its kind is stored. Errors are left for [`prepare`] to report.
+pub(crate) fn current_version(mut object: Object) -> Object {
+    let (mut converted, mut found) = (object.clone(), Diagnostics::default());
+    if let Ok(resource) = find_resource(&object) {
+        versions::upgrade(&mut converted, resource, &mut found);
+        if !found.has_errors() {
+            object = converted;
+        }
+    }
+    object
+}
+
 fn prepare_known(
     object: &mut Object,
     resource: &Resource,

@@ -1,10 +1,14 @@
 //! Merges the objects of a write with the stored ones.
 
 use super::{Planner, key_of, secrets, stored};
+use crate::claims::CLAIM;
 use crate::diagnostic::Diagnostics;
-use crate::json::{Json, object_mut, remove};
+use crate::json::{Json, items_mut, object_mut, remove};
 use crate::object::{Object, ObjectKey};
+use crate::ownership::Ownership;
 use crate::prepare::prepare;
+use crate::resource::Resource;
+use crate::status;
 use crate::translate::{namespace::granted_roles, service_name, template_hash};
 use rswarm_control::admission::{Done, Rejection};
 use rswarm_control::model::{DEFAULT_NAMESPACE, Manifest, TemplateRevision, local_name, qualify};
@@ -95,6 +99,14 @@ impl Planner<'_> {
         let old = before.map(|it| stored::with_values(self.state, it));
         if key.kind == "Secret" {
             self.resolve_values(&mut object, old.as_ref());
+        }
+        let manager = write.field_manager.as_ref();
+        let shown = manager.and_then(|_| self.shown(&key));
+        let ownership = manager.map(|it| {
+            Ownership::begin(it, self.live(old.as_ref().or(shown.as_ref())), &mut object, self.now)
+        });
+        release_node_ports(&mut object, shown.as_ref());
+        if key.kind == "Secret" {
             secrets::redact_last_applied(&mut object);
         }
         // A stack replaces a changed Job or Pod, which the API treats as immutable.
@@ -103,42 +115,17 @@ impl Planner<'_> {
         prepare(&mut object, old.as_ref().filter(|_| !is_replaceable), write.validation, &mut found);
         let owner = (!write.stack.is_empty() && !key.namespace.is_empty())
             .then(|| qualify(&key.namespace, &write.stack));
-        if let Some(other) =
-            before.map(|it| &it.owner).filter(|it| owner.as_ref().is_some_and(|own| own != *it))
-        {
-            let other = if other.is_empty() { "the Kubernetes API".into() } else { format!("stack {other}") };
-            found
-                .error(&object.root(), format!("it belongs to {other}; change it there, or delete it first"));
-        }
-        if !self.submitted.insert(key.clone()) {
-            found.error(&object.root(), "it is declared twice");
-        }
-        if before.is_some_and(|it| it.deleted_at.is_some()) {
-            found.warn(&object.root(), "its deletion is canceled");
-        }
-        if before.is_none()
-            && self.state.manifest("", "Namespace", &key.namespace).is_some_and(|it| it.deleted_at.is_some())
-        {
-            found.error(&object.root(), "its namespace is being deleted; wait until it is gone");
-        }
-        if secrets::has_placeholder(&object) {
-            found.error(
-                &object.root(),
-                "it contains the placeholder of a write-only Secret; supply the real value",
-            );
-        }
+        self.check_submission(&object, owner.as_ref(), &mut found);
         self.keep_server_fields(&mut object, old.as_ref());
+        if let Some(ownership) = ownership.filter(|_| !found.has_errors())
+            && let Err(conflicts) = ownership.finish(&mut object, shown.as_ref())
+        {
+            found.error(&object.root(), "the apply would change fields of other managers");
+            self.plan.conflicts.extend(conflicts);
+        }
         let mut bare = object.clone();
         let (values, json) = (stored::take_values(&mut bare), bare.0.to_string());
-        if json.len() > OBJECT_BYTES_MAX
-            || values.len() > KEYS_MAX
-            || values.iter().map(|it| it.1.len()).sum::<usize>() > VALUES_BYTES_MAX
-        {
-            found.error(
-                &object.root(),
-                format!("it is too large (maximum 512 KiB, plus {KEYS_MAX} values with 1 MiB in all)"),
-            );
-        }
+        check_size(&object, &json, &values, &mut found);
         let is_valid = !found.has_errors();
         self.plan.diagnostics.0.append(&mut found.0);
         if !is_valid {
@@ -168,7 +155,10 @@ impl Planner<'_> {
             let id = same.map_or_else(|| self.payload(&bytes), |id| Ok(*id))?;
             manifest.values.insert(name, id);
         }
-        if old.is_none_or(|old| old.0["spec"] != object.0["spec"]) {
+        // A patch stores the derived fields that its client has read, which is no change to that client.
+        if old.is_none_or(|old| {
+            old.0["spec"] != object.0["spec"] && shown.is_none_or(|it| it.0["spec"] != object.0["spec"])
+        }) {
             manifest.generation += 1;
             self.replaced.extend(
                 is_replaceable
@@ -187,6 +177,50 @@ impl Planner<'_> {
         self.plan.outcomes.push((key.clone(), Some(done)));
         self.manifests.insert(key, Arc::new(manifest));
         Ok(Some(object))
+    }
+
+    fn check_submission(&mut self, object: &Object, owner: Option<&String>, found: &mut Diagnostics) {
+        let (key, root) = (object.key(), object.root());
+        let before = self.stored(&key);
+        if let Some(other) = before.map(|it| &it.owner).filter(|it| owner.is_some_and(|own| own != *it)) {
+            let other = if other.is_empty() { "the Kubernetes API".into() } else { format!("stack {other}") };
+            found.error(&root, format!("it belongs to {other}; change it there, or delete it first"));
+        }
+        // The deletion of a namespace relies on that of its claims.
+        if (before.is_none() || key.kind == CLAIM)
+            && self.state.manifest("", "Namespace", &key.namespace).is_some_and(|it| it.deleted_at.is_some())
+        {
+            found.error(&root, "its namespace is being deleted; wait until it is gone");
+        } else if before.is_some_and(|it| it.deleted_at.is_some()) {
+            found.warn(&root, "its deletion is canceled");
+        }
+        if secrets::has_placeholder(object) {
+            found.error(&root, "it contains the placeholder of a write-only Secret; supply the real value");
+        }
+        if !self.submitted.insert(key) {
+            found.error(&root, "it is declared twice");
+        }
+    }
+
+    /// An object as clients read it, if they can write it.
+    fn shown(&self, key: &ObjectKey) -> Option<Object> {
+        let is_writable = self.stored(key).is_some() || ["Namespace", CLAIM].contains(&key.kind.as_str());
+        let resource = Resource::for_kind(&key.kind).filter(|_| is_writable)?;
+        status::get(self.state, resource, &key.namespace, &key.name)
+    }
+
+    /// What an apply is merged into. Operators scale a workload without changing its manifest.
+    fn live(&self, old: Option<&Object>) -> Object {
+        let mut live = old.cloned().unwrap_or_default();
+        let service = self.state.service_by_name(&qualify(live.namespace(), &service_name(live.name())));
+        let count =
+            service.filter(|it| it.autoscale.is_none()).and_then(|it| it.desired_spec().mode.replicas());
+        if let Some(count) =
+            count.filter(|_| live.pod_template().is_some() && !live.at("spec.replicas").is_null())
+        {
+            object_mut(&mut live.0, "spec")["replicas"] = count.into();
+        }
+        live
     }
 
     /// Undoes what a client repeats from its read: metadata, and the count that an autoscaler has chosen.
@@ -233,5 +267,29 @@ impl Planner<'_> {
         manifest.truncate_history(
             object.at("spec.revisionHistoryLimit").integer().unwrap_or(Manifest::HISTORY_MAX),
         );
+    }
+}
+
+fn check_size(object: &Object, json: &str, values: &[(String, Vec<u8>)], found: &mut Diagnostics) {
+    if json.len() > OBJECT_BYTES_MAX
+        || values.len() > KEYS_MAX
+        || values.iter().map(|it| it.1.len()).sum::<usize>() > VALUES_BYTES_MAX
+    {
+        let message = format!("it is too large (maximum 512 KiB, plus {KEYS_MAX} values with 1 MiB in all)");
+        found.error(&object.root(), message);
+    }
+}
+
+/// Drops the node ports of a Service that becomes a ClusterIP, unless the client has changed them.
+fn release_node_ports(object: &mut Object, shown: Option<&Object>) {
+    if object.kind() != "Service" || !["", "ClusterIP"].contains(&object.at("spec.type").text()) {
+        return;
+    }
+    let former = shown.iter().flat_map(|it| it.0["spec"]["ports"].items());
+    let former = BTreeSet::from_iter(former.filter_map(|it| it["nodePort"].as_u64()));
+    for port in object.0.get_mut("spec").into_iter().flat_map(|it| items_mut(it, "ports")) {
+        if port["nodePort"].as_u64().is_some_and(|it| former.contains(&it)) {
+            remove(port, "nodePort");
+        }
     }
 }

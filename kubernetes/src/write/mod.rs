@@ -8,17 +8,20 @@ mod deploy;
 mod due;
 mod merge;
 mod namespace;
+mod response;
 mod secrets;
 #[cfg(test)]
 mod tests;
 
 pub use crate::stored::stored_object;
 pub use due::{FollowUp, due_follow_ups, has_follow_ups};
+pub use response::{dry_run_result, written_object};
 
 use crate::FieldValidation;
 use crate::diagnostic::Diagnostics;
 use crate::json::object_mut;
 use crate::object::{Object, ObjectKey};
+use crate::ownership::{Conflict, FieldManager};
 use crate::resource::Resource;
 use crate::stored::{self, key_of};
 use rswarm_control::PayloadId;
@@ -47,6 +50,8 @@ pub struct Write {
     pub origin: String,
     /// The name that the client claims.
     pub author: String,
+    /// Who owns the fields that the write sets. Without a manager, objects lose their `managedFields`.
+    pub field_manager: Option<FieldManager>,
     /// Whether the stack's other objects are deleted.
     pub prune: bool,
     /// Whether existing keys of Secrets keep their values.
@@ -72,6 +77,8 @@ pub struct Write {
 pub struct Plan {
     /// If it has errors, nothing else is valid.
     pub diagnostics: Diagnostics,
+    /// The fields that an apply may not change. If there are any, the diagnostics have an error.
+    pub conflicts: Vec<Conflict>,
     /// The payloads to add before planning again. Until then, the steps are not valid.
     pub uploads: BTreeSet<Vec<u8>>,
     /// The steps of the batch.

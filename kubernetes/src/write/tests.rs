@@ -2,6 +2,7 @@
 
 mod access;
 mod api;
+mod apply;
 mod claims;
 mod stacks;
 mod workloads;
@@ -58,11 +59,16 @@ fn stack(yaml: &str) -> Write {
     Write { stack: "shop".into(), origin: "test.yaml".into(), ..api(yaml) }
 }
 
+fn deletion_of(yaml: &str) -> Write {
+    let write = api(yaml);
+    Write { deletions: vec![(write.objects[0].0.key(), None)], objects: Vec::new(), ..write }
+}
+
 fn user(role: AccessRole) -> Caller {
     Caller::user("ann", role, "default")
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Cluster {
     state: State,
 }
@@ -128,6 +134,12 @@ impl Cluster {
             }
         }
         panic!("one round of uploads is enough");
+    }
+
+    /// The diagnostics of a write, which does not happen.
+    fn diagnostics(&self, mut write: Write) -> String {
+        write.authorize(&Caller::root()).unwrap();
+        plan(&self.state, &Caller::root(), &write, NOW, WallTime(NOW.0)).unwrap().diagnostics.to_string()
     }
 
     #[track_caller]

@@ -8,11 +8,6 @@ fn joins_cluster_network(cluster: &Cluster, name: &str) -> bool {
     network.is_some_and(|it| cluster.service(name).spec.task.networks.contains(&it.id))
 }
 
-fn deletion_of(yaml: &str) -> Write {
-    let write = api(yaml);
-    Write { deletions: vec![(write.objects[0].0.key(), None)], objects: Vec::new(), ..write }
-}
-
 #[test]
 fn an_admin_approves_an_editors_workload_only_by_supplying_all_of_it() {
     let privileged = |pod: &str| {

@@ -8,15 +8,21 @@ use rswarm_control::state::State;
 use rswarm_kubernetes::FieldValidation;
 use rswarm_kubernetes::diagnostic::Severity;
 use rswarm_kubernetes::object::{Object, ObjectKey};
-use rswarm_kubernetes::write::{Plan, Write, stored_object};
+use rswarm_kubernetes::ownership::FieldManager;
+use rswarm_kubernetes::write::{Plan, Write, written_object};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::planned_request::What;
-use rswarm_proto::v1::write_objects_response::{Diagnostic, Outcome};
+use rswarm_proto::v1::write_objects_response::{Conflict, Diagnostic, Outcome};
 use tonic::Status;
 
 pub(super) fn parse(request: &pb::WriteObjectsRequest, caller: &Caller) -> Result<Write, Status> {
     if request.stack.contains('/') {
         return Err(Status::invalid_argument("the stack's name cannot contain `/`; use --namespace"));
+    }
+    if request.field_manager.is_some() && !request.stack.is_empty() {
+        return Err(Status::invalid_argument(
+            "a stack owns its objects as a whole, so it has no field manager",
+        ));
     }
     let objects = request.objects.iter().map(|it| it.json.parse().map(|value| (Object(value), it.version)));
     let deletions = request.deletions.iter().map(|it| {
@@ -33,6 +39,12 @@ pub(super) fn parse(request: &pb::WriteObjectsRequest, caller: &Caller) -> Resul
         stack: request.stack.clone(),
         origin: request.origin.clone(),
         author: request.author.clone(),
+        field_manager: request.field_manager.clone().map(|it| FieldManager {
+            name: it.name,
+            applies: it.apply,
+            forces: it.force,
+            subresource: it.subresource,
+        }),
         prune: request.prune,
         keeps_secrets: request.keep_secrets,
         abandons_data: request.abandon_data,
@@ -47,8 +59,12 @@ pub(super) fn parse(request: &pb::WriteObjectsRequest, caller: &Caller) -> Resul
     })
 }
 
-/// The diagnostics of a plan, and its outcomes if it leads to a state.
-pub(super) fn response(write: &Write, plan: &Plan, after: Option<&State>) -> pb::WriteObjectsResponse {
+/// The diagnostics of a plan, and its outcomes if it leads from one state to another.
+pub(super) fn response(
+    write: &Write,
+    plan: &Plan,
+    states: Option<(&State, &State)>,
+) -> pb::WriteObjectsResponse {
     let key = |ObjectKey { namespace, kind, name }| Some(pb::KubernetesKey { namespace, kind, name });
     let diagnostics = plan.diagnostics.0.iter().cloned().map(|it| Diagnostic {
         is_error: it.severity == Severity::Error,
@@ -57,15 +73,14 @@ pub(super) fn response(write: &Write, plan: &Plan, after: Option<&State>) -> pb:
         message: it.message,
     });
     let outcomes = plan.outcomes.iter().filter_map(|(of, done)| {
-        let after = after?;
-        let manifest = after.manifest(&of.namespace, &of.kind, &of.name).filter(|_| write.stack.is_empty());
-        // Values are read only through `GetView`, which audits that.
-        let manifest =
-            manifest.map(|it| rswarm_control::model::Manifest { is_readable: false, ..(**it).clone() });
-        let json = manifest.map(|it| stored_object(after, &it).0.to_string()).unwrap_or_default();
+        let (before, after) = states?;
+        let object = write.stack.is_empty().then(|| written_object(before, after, of)).flatten();
+        let json = object.map(|it| it.0.to_string()).unwrap_or_default();
         Some(Outcome { key: key(of.clone()), change: done.map_or("absent", |it| it.word()).into(), json })
     });
+    let conflicts = plan.conflicts.iter().cloned().map(|it| Conflict { manager: it.manager, path: it.path });
     pb::WriteObjectsResponse {
+        conflicts: conflicts.collect(),
         diagnostics: diagnostics.collect(),
         outcomes: outcomes.collect(),
         ..Default::default()

@@ -95,7 +95,7 @@ impl Control {
                 return Ok(pb::WriteObjectsResponse {
                     rehearsal,
                     warnings,
-                    ..wire::response(&write, &plan, Some(&after))
+                    ..wire::response(&write, &plan, Some((&before, &after)))
                 });
             }
             Mode::Planned(planned) => {
@@ -111,7 +111,11 @@ impl Control {
         let sets = plan.steps.iter_mut().filter_map(|it| declared_set(&mut it.request));
         let mut sets = Vec::from_iter(sets.map(|set| apply_set_response(&before, &after, commit, set)));
         sets.iter_mut().for_each(|it| warnings.append(&mut it.warnings));
-        Ok(pb::WriteObjectsResponse { sets, warnings, ..wire::response(&write, &plan, Some(&after)) })
+        Ok(pb::WriteObjectsResponse {
+            sets,
+            warnings,
+            ..wire::response(&write, &plan, Some((&before, &after)))
+        })
     }
 
     /// Returns a plan that has errors, or whose payloads all exist.

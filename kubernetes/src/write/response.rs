@@ -1,0 +1,48 @@
+//! What a client gets back from a write. `kubectl diff` compares the result of a dry run with the object that it reads, so
+//! the two must differ only in what the write changes.
+
+use crate::json::{object_mut, remove};
+use crate::object::{Object, ObjectKey};
+use crate::resource::Resource;
+use crate::status;
+use crate::stored::{entries_mut, placeholder, stored_object};
+use rswarm_control::model::Manifest;
+use rswarm_control::state::State;
+
+/// A written object with its derived fields, but without a status. A Secret has placeholders even if it is readable,
+/// because only reads are audited. Those of changed values differ from the ones that clients read.
+pub fn written_object(before: &State, after: &State, key: &ObjectKey) -> Option<Object> {
+    let manifest = after.manifest(&key.namespace, &key.kind, &key.name)?;
+    if key.kind != "Secret" {
+        let shown =
+            Resource::for_kind(&key.kind).and_then(|it| status::get(after, it, &key.namespace, &key.name));
+        let mut object = shown.unwrap_or_else(|| stored_object(after, manifest));
+        remove(&mut object.0, "status");
+        return Some(object);
+    }
+    let mut secret = stored_object(after, &Manifest { is_readable: false, ..Manifest::clone(manifest) });
+    let old = before.manifest(&key.namespace, &key.kind, &key.name);
+    for (name, value) in entries_mut(&mut secret.0, "data") {
+        if old.is_some_and(|old| old.values.get(name) != manifest.values.get(name)) {
+            *value = placeholder(key, &format!("{name} (changed)")).into();
+        }
+    }
+    Some(secret)
+}
+
+/// Completes the [written object](written_object) of a dry run from the `current` one, as the client reads it.
+pub fn dry_run_result(mut written: Object, current: &Object) -> Object {
+    let key = current.key();
+    for field in ["resourceVersion", "uid", "creationTimestamp"] {
+        object_mut(&mut written.0, "metadata")[field] = current.0["metadata"][field].clone();
+    }
+    if let Some(status) = current.0.get("status") {
+        *object_mut(&mut written.0, "status") = status.clone();
+    }
+    for (name, value) in entries_mut(&mut written.0, "data") {
+        if key.kind == "Secret" && *value == placeholder(&key, name) {
+            *value = current.0["data"][name].clone();
+        }
+    }
+    written
+}
