@@ -106,7 +106,7 @@ impl<'a> Workload<'a> {
         let declared = self.object.0["spec"]["replicas"].as_u64().map(|count| count as usize);
         let actual = self.service.map(|it| convergence::desired_task_count(self.state, it) as usize);
         let is_autoscaled = self.service.is_some_and(|it| it.autoscale.is_some());
-        let is_deferred = self.blocked().is_some() || self.service.is_some_and(|it| it.pending.is_some());
+        let is_deferred = self.service.is_some_and(|it| it.pending.is_some());
         declared.filter(|_| is_deferred && !is_autoscaled).or(actual).or(declared).unwrap_or(1)
     }
 

@@ -1,5 +1,6 @@
 //! The steps that make a namespace's services and contents match its translation.
 
+use super::blocked::keep_template;
 use super::{Planner, key_of, stored};
 use crate::json::Json;
 use crate::translate::{Content, Workload};
@@ -106,7 +107,10 @@ impl Planner<'_> {
         let is_submitted = self.submitted.contains(&key);
         let baseline =
             self.write.baseline.as_deref().unwrap_or(state).manifest(&key.namespace, &key.kind, &key.name);
-        let fingerprint = stored::hash(&format!("{service:?} {cron:?} {autoscale:?}"));
+        let held = self.blocked_spec(&key);
+        // The suffix makes the write that unblocks a workload deploy it.
+        let suffix = if held.is_some() { " blocked" } else { "" };
+        let fingerprint = stored::hash(&format!("{service:?} {cron:?} {autoscale:?}{suffix}"));
         let exists = OwnedObjects::declared_spec(state, &name).is_some();
         // A Service's placeholder comes and goes without a change to the Service.
         let is_affected = if exists {
@@ -114,7 +118,7 @@ impl Planner<'_> {
         } else {
             fingerprint != manifest.fingerprint || template.is_null()
         };
-        let is_declared = manifest.blocked.is_empty() && (is_submitted || is_affected);
+        let is_declared = (manifest.blocked.is_empty() || held.is_some()) && (is_submitted || is_affected);
         let (suspends, job) = (object.at("spec.suspend").is_true(), state.cron_job(&name));
         let is_changed = is_submitted || baseline.is_none_or(|it| it.json != manifest.json);
         if cron.is_some() && job.map_or(is_declared && suspends, |it| is_changed && it.suspended != suspends)
@@ -122,7 +126,6 @@ impl Planner<'_> {
             last.push(self.cron_step(&name, if suspends { CronAction::Suspend } else { CronAction::Resume }));
         }
         if !is_declared {
-            last.extend(self.update_blocked_endpoint(&key, &service.spec));
             return;
         }
         let current = state.service_by_name(&name).filter(|_| !self.replaced.contains(&name));
@@ -142,9 +145,7 @@ impl Planner<'_> {
             (service.spec.task, pulls) = (current.desired_spec().as_submitted().task.clone(), false);
             Arc::make_mut(&mut service.spec.task).networks.clear();
         } else if let Some(current) = current.filter(|it| !it.spec.mode.is_job()) {
-            let was_blocked = baseline.is_some_and(|it| !it.blocked.is_empty());
-            let requested =
-                object.at("spec.replicas").integer::<u32>().filter(|_| is_submitted || was_blocked);
+            let requested = object.at("spec.replicas").integer::<u32>().filter(|_| is_submitted);
             let kept = if autoscale.is_some() { current.spec.mode.clone() } else { current.effective_mode() };
             service.spec.mode.resize(requested.or(kept.replicas()).unwrap_or(1));
             let former = || stored::parse(baseline?).at("spec.replicas").integer();
@@ -154,7 +155,9 @@ impl Planner<'_> {
                 last.push(self.step(Request::ScaleService { service: name.clone(), replicas }));
             }
         }
-        if pulls && is_submitted && (is_new_template || !self.write.stack.is_empty()) {
+        if let Some(deployed) = held {
+            keep_template(&mut service.spec, deployed);
+        } else if pulls && is_submitted && (is_new_template || !self.write.stack.is_empty()) {
             self.plan.refreshed.insert(name.clone());
         }
         let set = sets

@@ -3,6 +3,7 @@
 mod access;
 mod api;
 mod apply;
+mod blocked;
 mod claims;
 mod stacks;
 mod workloads;
