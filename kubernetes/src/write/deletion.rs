@@ -21,6 +21,8 @@ use std::time::Duration;
 
 /// How long the data of a deleted claim can be recovered.
 const RETENTION_HOURS: u64 = 24;
+/// The most names that a message lists.
+const NAMES_MAX: usize = 10;
 
 /// Something that uses a claim or a PersistentVolume.
 pub(super) fn find_user(state: &State, key: &ObjectKey) -> Option<String> {
@@ -106,7 +108,7 @@ impl Planner<'_> {
             .find(|it| it.name == name && !it.is_external() && !it.is_deleted());
         let Some(listed) = listed else { return };
         if let Some(home) = listed.volume.and_then(|it| self.state.node(it.home?)) {
-            self.warn(claim, format!("its data is erased in {RETENTION_HOURS} hours; until then, `rswarm volume adopt {name} --node {}` recovers it", home.hostname));
+            self.warn(claim, format!("its data is erased in {RETENTION_HOURS} hours, or with its namespace; until then, `rswarm volume adopt {name} --node {}` recovers it", home.hostname));
         }
         self.delete_volume(name, Duration::from_secs(RETENTION_HOURS * 3600));
     }
@@ -116,27 +118,10 @@ impl Planner<'_> {
         let (state, name) = (self.state, &key.name);
         self.mark_deleted(key);
         if !self.write.is_due {
-            let write = Write {
-                is_due: true,
-                deletes_volumes: true,
-                deletions: vec![(key.clone(), None)],
-                ..Write::default()
-            };
-            let mut steps = super::plan(state, self.caller, &write, self.now, self.wall)?.steps;
-            // The service that uses a volume is a better reason than the volume.
-            steps.iter_mut().for_each(|it| it.is_optional = true);
-            return match lasting_objects(&preview_batch(state, self.caller, &steps, self.now)?, name).as_str()
-            {
-                "" => Ok(()),
-                others => Err(Rejection::FailedPrecondition(format!(
-                    "namespace {name} has {others}, which no Kubernetes object declares; remove them first with the rswarm command"
-                ))),
-            };
+            self.check_lasting_objects(key)?;
+            return self.check_data(key);
         }
-        let stored = state.manifests_in(name).filter(|it| it.kind == CLAIM).map(|it| key_of(it));
-        let claims =
-            stored.chain(status::slot_claims(state, Some(name), None).into_iter().map(|it| it.key()));
-        let claimed = BTreeSet::from_iter(claims.map(|it| volume_of(&it)));
+        let claimed = BTreeSet::from_iter(claims_of(state, name).iter().map(volume_of));
         for listed in list_volumes(state).into_iter().filter(|it| namespace_of(&it.name) == name) {
             let needs_step = match listed.is_deleted() {
                 true => listed.volume.iter().flat_map(|it| &it.stale).any(|it| !it.discard),
@@ -145,6 +130,47 @@ impl Planner<'_> {
             if needs_step {
                 self.delete_volume(listed.name, Duration::ZERO);
             }
+        }
+        Ok(())
+    }
+
+    fn check_lasting_objects(&self, namespace: &ObjectKey) -> Result<(), Rejection> {
+        let (state, name, deletions) = (self.state, &namespace.name, vec![(namespace.clone(), None)]);
+        let write = Write { is_due: true, deletes_volumes: true, deletions, ..Write::default() };
+        let mut steps = super::plan(state, self.caller, &write, self.now, self.wall)?.steps;
+        // The service that uses a volume is a better reason than the volume.
+        steps.iter_mut().for_each(|it| it.is_optional = true);
+        match lasting_objects(&preview_batch(state, self.caller, &steps, self.now)?, name).as_str() {
+            "" => Ok(()),
+            others => Err(Rejection::FailedPrecondition(format!(
+                "namespace {name} has {others}, which no Kubernetes object declares; remove them first with the rswarm command"
+            ))),
+        }
+    }
+
+    /// Volumes cannot outlive their namespace, so it can be deleted only once each claim with data has been.
+    fn check_data(&mut self, namespace: &ObjectKey) -> Result<(), Rejection> {
+        let (state, name) = (self.state, &namespace.name);
+        let mut volumes = list_volumes(state);
+        volumes.retain(|it| namespace_of(&it.name) == name && !it.is_external());
+        let current = BTreeSet::from_iter(volumes.iter().filter(|it| !it.is_deleted()).map(|it| &it.name));
+        let mut kept = claims_of(state, name);
+        kept.retain(|claim| {
+            current.contains(&volume_of(claim)) && self.stored(claim).is_none_or(|it| it.deleted_at.is_none())
+        });
+        if !kept.is_empty() {
+            return Err(Rejection::FailedPrecondition(format!(
+                "namespace {name} has claims with data: {}; to erase it, first run `kubectl delete pvc --all -n {name} --wait=false`",
+                list(kept.iter().map(|it| &it.name))
+            )));
+        }
+        volumes.retain(|it| !it.copies.is_empty());
+        if !volumes.is_empty() {
+            let names = list(volumes.iter().map(|it| &it.name));
+            self.warn(
+                namespace,
+                format!("the data of its deleted claims can no longer be recovered: {names}"),
+            );
         }
         Ok(())
     }
@@ -185,6 +211,12 @@ impl Planner<'_> {
     }
 }
 
+/// The claims of a namespace, including those of StatefulSets.
+fn claims_of(state: &State, namespace: &str) -> BTreeSet<ObjectKey> {
+    let stored = state.manifests_in(namespace).filter(|it| it.kind == CLAIM).map(|it| key_of(it));
+    stored.chain(status::slot_claims(state, Some(namespace), None).into_iter().map(|it| it.key())).collect()
+}
+
 fn bound_claim(state: &State, volume: &ObjectKey) -> Option<ObjectKey> {
     let volume = state.manifest("", VOLUME, &volume.name)?;
     let claim = state.manifest(namespace_of(&volume.claim), CLAIM, local_name(&volume.claim))?;
@@ -193,4 +225,9 @@ fn bound_claim(state: &State, volume: &ObjectKey) -> Option<ObjectKey> {
 
 fn volume_of(claim: &ObjectKey) -> String {
     qualify(&claim.namespace, &volume_name(&claim.name))
+}
+
+fn list<'a>(names: impl ExactSizeIterator<Item = &'a String>) -> String {
+    let more = (names.len() > NAMES_MAX).then(|| format!("and {} more", names.len() - NAMES_MAX));
+    Vec::from_iter(names.take(NAMES_MAX).cloned().chain(more)).join(", ")
 }

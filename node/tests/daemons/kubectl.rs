@@ -155,7 +155,7 @@ fn kubectl_deploys_inspects_and_enters_a_workload() {
 }
 
 #[test]
-fn kubectl_deletes_a_namespace_with_its_claims() {
+fn kubectl_deletes_a_namespace_after_its_claims() {
     let Some(sandbox) = has_program("kubectl").then(Sandbox::open).flatten() else { return };
     let nodes = cluster(&sandbox, 1, 0);
     let admin = KubeUser::new(&nodes[0], "admin");
@@ -167,6 +167,8 @@ fn kubectl_deletes_a_namespace_with_its_claims() {
     admin.expect("kubectl delete -n shop pvc data --wait=false; kubectl get -n shop pvc data", "Terminating");
     admin.expect("kubectl apply -n shop -f db.yaml; kubectl get -n shop pvc data", "Bound");
     admin.expect("kubectl delete -n shop -f db.yaml; kubectl get -n shop pvc -l app=db", "logs-db-0");
+    admin.expect("! kubectl delete ns shop 2>&1", "claims with data: logs-db-0");
+    admin.expect("kubectl delete pvc --all -n shop --wait=false", "deleted");
     // A namespace cannot be created while any node has one of its volumes.
     admin.expect("kubectl delete ns shop; kubectl create ns shop", "created");
 }

@@ -144,19 +144,29 @@ fn slot_claims_outlive_their_pods_and_their_stateful_set() {
 }
 
 #[test]
-fn a_namespace_takes_only_its_claims_and_stays_until_the_nodes_have_erased_them() {
+fn a_namespace_is_deleted_only_after_its_claims_and_stays_until_the_nodes_have_erased_them() {
     let volumes = ["team/data", "team/data-db-0", "team/native"];
     let mut cluster =
         Cluster::with_data(in_team(&(claim("") + &stateful_set() + &config_map("one"))), &volumes);
     cluster.assert_rejects(&Caller::root(), deletion("Namespace", "team"), "has volume team/native, which");
     cluster.report_copies(&volumes[..2]);
+    for (claim, kept) in [("data-db-0", "with data: data, data-db-0;"), ("data", "with data: data;")] {
+        cluster.assert_rejects(&Caller::root(), deletion("Namespace", "team"), kept);
+        cluster.write(Write { namespace: "team".into(), ..deletion(CLAIM, claim) });
+    }
+    assert!(cluster.diagnostics(deletion("Namespace", "team")).contains("can no longer be recovered"));
     cluster.write(deletion("Namespace", "team"));
+    cluster.assert_rejects(
+        &Caller::root(),
+        Write { namespace: "team".into(), ..api(&claim("")) },
+        "being deleted",
+    );
     cluster.assert_rejects(
         &Caller::root(),
         Write { namespace: "team".into(), ..api(&secret("new", "one")) },
         "being deleted",
     );
-    for (seconds, left) in [(1, "team/data team/data-db-0"), (5, ""), (900, "")] {
+    for (seconds, left) in [(1, "team/data-db-0"), (5, ""), (900, "")] {
         cluster.follow_up(seconds);
         assert_eq!(cluster.storage()[1], left);
         assert!(cluster.column("Namespace", "status.phase").ends_with("Terminating"));
@@ -169,6 +179,14 @@ fn a_namespace_takes_only_its_claims_and_stays_until_the_nodes_have_erased_them(
     cluster.commit(rswarm_control::tick(&cluster.state, &Heartbeats::new(NOW), NOW).changes);
     cluster.follow_up(900);
     assert!(!cluster.state.has_namespace("team") && !has_follow_ups(&cluster.state));
+}
+
+#[test]
+fn claims_without_data_do_not_keep_their_namespace() {
+    let mut cluster = Cluster::with_data(in_team(&claim("")), &[]);
+    cluster.write(deletion("Namespace", "team"));
+    (0..2).for_each(|_| cluster.follow_up(5));
+    assert!(!cluster.state.has_namespace("team"));
 }
 
 #[test]
