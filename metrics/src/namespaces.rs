@@ -37,7 +37,8 @@ pub(super) fn add_quotas(text: &mut TextEncoder, all: &[pb::NamespaceStatus]) {
     let (mut limits, mut usage) = (Vec::new(), Vec::new());
     for (namespace, used) in all.iter().filter_map(|it| Some((it.namespace.as_ref()?, &it.used))) {
         for (resource, limit) in &namespace.quota {
-            let scale = if resource == QuotaResource::Cpu.word() { 1e9 } else { 1.0 };
+            let scale =
+                if QuotaResource::of(resource).is_some_and(QuotaResource::is_cpu) { 1e9 } else { 1.0 };
             let series = |amount: &u64| {
                 (
                     Labels::single("namespace", &namespace.name).with("resource", resource),

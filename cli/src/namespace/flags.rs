@@ -113,8 +113,8 @@ fn parse_quota(text: &str) -> Result<Quota, String> {
     })?;
     let limit = match resource {
         _ if value == "none" => None,
-        QuotaResource::Cpu => Some(parse_cpus(value)?),
-        QuotaResource::Memory | QuotaResource::VolumeBytes => Some(parse_bytes(value)?),
+        _ if resource.is_cpu() => Some(parse_cpus(value)?),
+        _ if resource.is_bytes() => Some(parse_bytes(value)?),
         _ => Some(value.parse().map_err(|_| "expected a whole number or `none`")?),
     };
     Ok(Quota::Limit(resource, limit))

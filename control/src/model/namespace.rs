@@ -61,6 +61,10 @@ named_enum! {
         Cpu = "cpu",
         /// Bytes of memory.
         Memory = "memory",
+        /// The CPU limits of tasks, in billionths.
+        CpuLimits = "cpu-limits",
+        /// The memory limits of tasks, in bytes.
+        MemoryLimits = "memory-limits",
         /// Generic resources that have `gpu` in their name.
         Gpus = "gpus",
         /// Named volumes.
@@ -75,14 +79,22 @@ named_enum! {
 }
 
 impl QuotaResource {
+    /// Whether amounts are billionths of a CPU.
+    pub fn is_cpu(self) -> bool {
+        matches!(self, Self::Cpu | Self::CpuLimits)
+    }
+
+    /// Whether amounts are bytes.
+    pub fn is_bytes(self) -> bool {
+        matches!(self, Self::Memory | Self::MemoryLimits | Self::VolumeBytes)
+    }
+
     /// Formats an amount of this resource.
     pub fn format(self, amount: u64) -> String {
         let units = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
         let (unit, scale): (&str, u64) = match self {
-            Self::Cpu => ("", 1_000_000_000),
-            Self::Memory | Self::VolumeBytes => {
-                units.into_iter().find(|(_, scale)| amount >= *scale).unwrap_or(("B", 1))
-            }
+            _ if self.is_cpu() => ("", 1_000_000_000),
+            _ if self.is_bytes() => units.into_iter().find(|(_, scale)| amount >= *scale).unwrap_or(("B", 1)),
             _ => return amount.to_string(),
         };
         format!("{}{unit}", (amount as f64 / scale as f64 * 1e3).round() / 1e3)

@@ -171,6 +171,14 @@ fn check_bounds(namespace: &Namespace, spec: &ServiceSpec) -> Vec<(String, Strin
                 format!("{place}set --limit-{resource} to at most {}", resource.format(max)),
             ));
         }
+        let of_limits =
+            if resource.is_cpu() { QuotaResource::CpuLimits } else { QuotaResource::MemoryLimits };
+        if limit == 0 && namespace.limit(of_limits).is_some() {
+            found.push((
+                format!("the {of_limits} quota"),
+                format!("{place}it has no {resource} limit; set --limit-{resource}"),
+            ));
+        }
         if counted < min {
             found.push((
                 format!("min-{resource}"),

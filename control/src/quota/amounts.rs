@@ -8,7 +8,7 @@ use std::ops::{Index, IndexMut};
 pub struct Amounts([u64; QuotaResource::ALL.len()]);
 
 impl Amounts {
-    /// What one task counts: its reservations, or its limits where it reserves nothing.
+    /// What one task counts. For `cpu` and `memory`, that is its reservations, or its limits where it reserves nothing.
     pub fn of_task(spec: &TaskSpec) -> Self {
         let either = |reserved, limit| if reserved == 0 { limit } else { reserved };
         let gpus =
@@ -19,6 +19,8 @@ impl Amounts {
             spec.peak_amount(|limits, reserved| either(reserved.nano_cpus, limits.nano_cpus));
         amounts[QuotaResource::Memory] =
             spec.peak_amount(|limits, reserved| either(reserved.memory_bytes, limits.memory_bytes));
+        amounts[QuotaResource::CpuLimits] = spec.peak_amount(|limits, _| limits.nano_cpus);
+        amounts[QuotaResource::MemoryLimits] = spec.peak_amount(|limits, _| limits.memory_bytes);
         amounts[QuotaResource::Gpus] = gpus.map(|(_, count)| *count).fold(0, u64::saturating_add);
         amounts
     }

@@ -18,8 +18,14 @@ use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-const TASK_RESOURCES: [QuotaResource; 4] =
-    [QuotaResource::Tasks, QuotaResource::Cpu, QuotaResource::Memory, QuotaResource::Gpus];
+const TASK_RESOURCES: [QuotaResource; 6] = [
+    QuotaResource::Tasks,
+    QuotaResource::Cpu,
+    QuotaResource::Memory,
+    QuotaResource::CpuLimits,
+    QuotaResource::MemoryLimits,
+    QuotaResource::Gpus,
+];
 
 /// Removes the tasks that must wait from `new`, and records why they wait.
 pub(crate) fn hold_back(builder: &mut PlanBuilder, new: &mut Vec<Arc<Task>>) {

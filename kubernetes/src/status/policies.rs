@@ -6,8 +6,9 @@ use super::workload::{self, Workload, service_of};
 use crate::json::Json;
 use crate::object::Object;
 use crate::quantity::number_or_percentage;
+use crate::quota::{Inventory, Measure, native_resource};
 use crate::{selector, translate};
-use rswarm_control::model::{QuotaResource, qualify};
+use rswarm_control::model::qualify;
 use rswarm_control::state::State;
 use rswarm_control::{Timestamp, convergence, namespaces};
 use serde_json::{Value, json};
@@ -81,19 +82,12 @@ fn budget(state: &State, object: &Object) -> (Value, u64) {
 
 fn quota(state: &State, object: &Object) -> Value {
     let (hard, demand) = (&object.0["spec"]["hard"], namespaces::demand(state, object.namespace()));
-    let used = |key: &str| match key
-        .trim_start_matches("requests.")
-        .trim_start_matches("limits.")
-        .trim_start_matches("count/")
-    {
-        "cpu" => cpu_quantity(demand[QuotaResource::Cpu]),
-        "memory" => byte_quantity(demand[QuotaResource::Memory]),
-        "pods" => Some(demand[QuotaResource::Tasks].to_string()),
-        "secrets" => Some(demand[QuotaResource::Secrets].to_string()),
-        "persistentvolumeclaims" => Some(demand[QuotaResource::Volumes].to_string()),
-        "services.nodeports" => Some(demand[QuotaResource::Ports].to_string()),
-        "nvidia.com/gpu" => Some(demand[QuotaResource::Gpus].to_string()),
-        _ => None,
+    let inventory = Inventory::new(state, state.manifests_in(object.namespace()).map(|it| &**it));
+    let used = |key: &str| match (Measure::of(key), native_resource(key)) {
+        (Some(measure), _) => Some(measure.format(inventory.usage(measure))),
+        (_, Some(resource)) if resource.is_cpu() => cpu_quantity(demand[resource]),
+        (_, Some(resource)) if resource.is_bytes() => byte_quantity(demand[resource]),
+        (_, resource) => resource.map(|it| demand[it].to_string()),
     };
     json!({"hard": hard, "used": Value::from_iter(hard.entries().map(|(key, _)| (key.clone(), used(key))))})
 }

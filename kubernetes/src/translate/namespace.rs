@@ -5,8 +5,9 @@ use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::object::{Field, Object};
 use crate::quantity;
+use crate::quota::{Measure, native_resource};
 use crate::support::{Support, applied, rejected, warned, whole};
-use rswarm_control::model::{AccessRole, Namespace, QuotaResource, Resources};
+use rswarm_control::model::{AccessRole, Namespace, Resources};
 use std::collections::BTreeMap;
 
 pub(super) const FIELDS: &[Support] = &[
@@ -70,20 +71,17 @@ impl Settings {
     }
 
     fn add_quota(&mut self, name: &str, amount: &Field<'_>, diagnostics: &mut Diagnostics) {
-        let plain = ["requests.", "limits.", "count/"].iter().find_map(|it| name.strip_prefix(it));
-        let resource = match plain.unwrap_or(name) {
-            "cpu" => QuotaResource::Cpu,
-            "memory" => QuotaResource::Memory,
-            "pods" => QuotaResource::Tasks,
-            "services" | "deployments.apps" => QuotaResource::Services,
-            "secrets" => QuotaResource::Secrets,
-            "persistentvolumeclaims" => QuotaResource::Volumes,
-            "storage" => QuotaResource::VolumeBytes,
-            "services.nodeports" | "services.loadbalancers" => QuotaResource::Ports,
-            other if other.ends_with("/gpu") => QuotaResource::Gpus,
-            _ => return diagnostics.error(amount, "rswarm cannot enforce this quota; remove it"),
+        let measure = Measure::of(name);
+        if measure == Some(Measure::Objects(None)) {
+            diagnostics.warn(amount, "has no effect: rswarm has no objects of this kind");
+        }
+        let Some(resource) = native_resource(name) else {
+            if measure.is_none() {
+                diagnostics.error(amount, "rswarm cannot enforce this quota; remove it");
+            }
+            return;
         };
-        let parse = if resource == QuotaResource::Cpu { quantity::nanos } else { quantity::units };
+        let parse = if resource.is_cpu() { quantity::nanos } else { quantity::units };
         let limit = parse(amount).unwrap_or(u64::MAX);
         let known = self.quota.entry(resource.word().to_owned()).or_insert(limit);
         if *known != limit {

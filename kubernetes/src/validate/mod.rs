@@ -6,7 +6,7 @@ mod values;
 use crate::diagnostic::Diagnostics;
 use crate::json::{Json, items_mut, remove};
 use crate::object::{Field, Object};
-use crate::schema;
+use crate::{pod_security, schema};
 
 /// Checks an object that has its defaults. `old` is the object that it replaces.
 pub(crate) fn check(object: &Object, old: Option<&Object>, diagnostics: &mut Diagnostics) {
@@ -15,6 +15,9 @@ pub(crate) fn check(object: &Object, old: Option<&Object>, diagnostics: &mut Dia
     check_value(object.kind(), &object.root(), diagnostics);
     if let Some(template) = object.pod_template() {
         relations::check_workload(&template, diagnostics);
+    }
+    if object.kind() == "Namespace" {
+        pod_security::check_labels(object, diagnostics);
     }
     if let Some(old) = old {
         check_update(object, old, diagnostics);

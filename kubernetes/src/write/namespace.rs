@@ -38,10 +38,12 @@ impl Planner<'_> {
                 translation.network =
                     translate(&Context::new(name, baseline, objects), &mut Diagnostics::default()).network;
             }
+            self.check_pod_security(&context, &mut found);
             self.record_diagnostics(name, found);
             if self.plan.diagnostics.has_errors() {
                 continue;
             }
+            self.check_quotas(&context)?;
             let deployed = self.deployed_objects(name, objects);
             if !deployed.is_empty() {
                 let context = Context::new(name, self.state, objects.iter().chain(&deployed));

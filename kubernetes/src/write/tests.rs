@@ -5,6 +5,7 @@ mod api;
 mod apply;
 mod blocked;
 mod claims;
+mod policies;
 mod stacks;
 mod workloads;
 
