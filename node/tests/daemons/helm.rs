@@ -61,6 +61,8 @@ fn manage_release(helm: &str) {
     assert_eq!(get(&admin, "job/migrate", ".status.succeeded"), "1");
     let password = get(&admin, "secret/db", ".data.password");
     assert_eq!(password.len(), 16, "{password}");
+    admin.expect(r#"kubectl -n shop patch secret db -p '{"stringData": {"token": "two"}}'"#, "patched");
+    admin.expect("kubectl -n shop annotate service web team=blue", "annotated");
     expect("upgrade web ./web -f values.yaml --set replicaCount=2,podLabels.v=two --wait", "REVISION: 2");
     assert_eq!(get(&admin, "secret/db", ".data.password"), password);
     assert_eq!(get(&admin, "deploy/web", ".status.updatedReplicas"), "2");
@@ -68,6 +70,8 @@ fn manage_release(helm: &str) {
     expect("test web", "Succeeded");
     expect("rollback web 1 --wait", "success");
     assert_eq!(get(&admin, "deploy/web", ".spec.replicas"), "1");
+    assert_eq!(get(&admin, "secret/db", ".data.token"), "dHdv");
+    assert_eq!(get(&admin, "service/web", ".metadata.annotations.team"), "blue");
     expect("list", "deployed");
 
     let viewer = KubeUser::new(&node, "viewer");

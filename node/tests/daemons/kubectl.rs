@@ -41,6 +41,48 @@ spec:
   - {metadata: {name: logs}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}
 ";
 
+/// Objects for which kubectl computes a patch even if nothing has changed, or that have derived fields.
+const OTHERS: &str = "
+apiVersion: v1
+kind: Secret
+metadata: {name: db}
+stringData: {user: ann, password: one}
+---
+apiVersion: v1
+kind: Secret
+metadata: {name: readable, annotations: {meta.helm.sh/release-name: shop}}
+stringData: {user: ann}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {type: NodePort, selector: {app: web}, ports: [{port: 8080}], publishNotReadyAddresses: false}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: web}
+spec: {podSelector: {matchLabels: {app: web}}, ingress: [{ports: [{port: 8080}]}]}
+---
+apiVersion: autoscaling/v1
+kind: HorizontalPodAutoscaler
+metadata: {name: none}
+spec: {maxReplicas: 3, targetCPUUtilizationPercentage: 50, scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: none}}
+---
+apiVersion: batch/v1
+kind: Job
+metadata: {name: once}
+spec:
+  template:
+    spec:
+      restartPolicy: Never
+      containers: [{name: once, image: rswarm/demo, command: [/rswarm, version], resources: {limits: {cpu: 0.5}}}]
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: single}
+spec: {hostNetwork: false, containers: [{name: single, image: rswarm/demo}]}
+";
+
 /// Whether a program is installed. If not, the test counts as skipped.
 pub fn has_program(name: &str) -> bool {
     let is_installed =
@@ -171,4 +213,41 @@ fn kubectl_deletes_a_namespace_after_its_claims() {
     admin.expect("kubectl delete pvc --all -n shop --wait=false", "deleted");
     // A namespace cannot be created while any node has one of its volumes.
     admin.expect("kubectl delete ns shop; kubectl create ns shop", "created");
+}
+
+#[test]
+fn kubectl_migrates_to_server_side_apply_and_diffs_only_changes() {
+    let Some(sandbox) = has_program("kubectl").then(Sandbox::open).flatten() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
+    let admin = KubeUser::new(&nodes[0], "admin");
+    admin.write("all.yaml", &[WEB, DATABASE, OTHERS].join("---"));
+    let settle = "kubectl rollout status deploy/web; kubectl rollout status sts/db
+        kubectl wait --for condition=Complete job/once; kubectl wait --for condition=Ready pod/single";
+    let keys = "kubectl get secret db -o go-template='{{range $key, $_ := .data}}{{$key}} {{end}}.'";
+    for (script, text) in [
+        ("kubectl apply -f all.yaml", "created"),
+        (settle, "pod/single"),
+        ("kubectl diff -f all.yaml; kubectl diff --server-side -f all.yaml; echo same", "same"),
+        (r#"kubectl patch secret db -p '{"stringData": {"token": "two"}}'"#, "patched"),
+        (
+            "sed -i 's/user: ann, password: one/password: new/' all.yaml; ! kubectl diff -f all.yaml",
+            "(after)",
+        ),
+        (
+            "kubectl apply --server-side -f all.yaml 2>warnings; ! grep -i migrat warnings",
+            "serverside-applied",
+        ),
+        (keys, "password token ."),
+        ("kubectl diff --server-side -f all.yaml; kubectl diff -f all.yaml; echo same", "same"),
+        (
+            "kubectl scale deploy/web --replicas 1; ! kubectl apply --server-side -f all.yaml 2>&1",
+            r#"conflict with "kubectl" with subresource "scale" using apps/v1: .spec.replicas"#,
+        ),
+        (
+            "kubectl apply --server-side --force-conflicts -f all.yaml; kubectl get deploy/web -o jsonpath='={.spec.replicas}'",
+            "=2",
+        ),
+    ] {
+        admin.expect(script, text);
+    }
 }
