@@ -44,7 +44,7 @@ pub struct CanaryOptions {
     /// Number of canary tasks; all for a blue/green rollout [default: in proportion to the traffic]
     #[arg(long, value_name = "N|all", value_parser = parse_canary_replicas, requires = "canary")]
     canary_replicas: Option<(u32, bool)>,
-    /// Update without a canary, even if one is running or the stack declares one
+    /// Update without a canary, although the stack declares one
     #[arg(long, conflicts_with_all = ["canary", "canary_duration", "canary_replicas"])]
     no_canary: bool,
 }

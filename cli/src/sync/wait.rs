@@ -3,7 +3,7 @@
 use crate::waiting::{Retries, Waiting};
 use crate::{Client, Context, ExitStatus, Failure, IntoMessage, pb};
 use anyhow::Result;
-use rswarm_control::model::{GitSync, SyncState, SyncedStack, local_name, short_commit};
+use rswarm_control::model::{GitSync, Service, SyncState, SyncedStack, local_name, short_commit};
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::time::Duration;
@@ -46,16 +46,30 @@ async fn follow(cx: &mut Context, client: &mut Client, name: &str) -> Result<()>
             }
         }
         cx.out.flush()?;
-        if sync.paused
-            || sync
-                .stacks
-                .values()
-                .all(|it| it.paused || it.state != SyncState::Deploying || needs_decision(it))
-        {
+        let is_deploying =
+            |it: &SyncedStack| !it.paused && it.state == SyncState::Deploying && !needs_decision(it);
+        let is_busy = sync.stacks.values().any(is_deploying) || sync.replaced_stack().is_some();
+        if sync.paused || !is_busy && !is_rolling_back(client, &sync).await {
             return failure(&sync).map_or(Ok(()), |failure| Err(failure.into()));
         }
         tokio::time::sleep(REFRESH_INTERVAL).await;
     }
+}
+
+/// Whether tasks of a failed commit are still being replaced.
+async fn is_rolling_back(client: &mut Client, sync: &GitSync) -> bool {
+    let is_restored = |service: &Service| {
+        let stack = service.declaration.as_ref().and_then(|it| sync.stacks.get(&it.owner));
+        stack.is_some_and(is_rolled_back)
+            && service.active_canary().is_none()
+            && service.update_status.as_ref().is_some_and(|it| it.state.is_moving())
+    };
+    sync.stacks.values().any(is_rolled_back)
+        && rswarm_client::lists::services(client).await.is_ok_and(|all| all.iter().any(is_restored))
+}
+
+fn is_rolled_back(stack: &SyncedStack) -> bool {
+    !stack.paused && stack.state == SyncState::Failed && stack.release != 0 && stack.message == stack.failure
 }
 
 fn needs_decision(stack: &SyncedStack) -> bool {
@@ -80,7 +94,6 @@ fn failure(sync: &GitSync) -> Option<Failure> {
     let mut lines: Vec<_> =
         stacks.map(|(name, it)| format!("stack {}: {}", local_name(name), it.message)).collect();
     lines.extend(sync.rejected.iter().map(|(path, why)| format!("{path}: {why}")));
-    let is_rolled_back = |it: &SyncedStack| it.release != 0 && it.message == it.failure;
     let retry = format!("push a fix, or run `rswarm sync now --retry {name}`");
     let (status, help) = match in_state(SyncState::Failed).next() {
         Some((_, stack)) if is_rolled_back(stack) => (ExitStatus::RolledBack, retry),

@@ -97,8 +97,11 @@ pub(super) fn update(
     let labels = labels.unwrap_or(&content.labels);
     validate::labels(labels.keys())?;
     let (number, current) = content.current_version();
-    // Workloads without a canary may still have the data that another service's canary has rejected.
-    let restores = payload.is_some() && has_users_of_rejected_data(state, &content);
+    // Workloads without a canary may still have the data that another service's canary has rejected, and stable tasks
+    // may lack the data that arrived during a failed canary.
+    let is_behind = |it: &Arc<Service>| state.data_lost_with_canary(it).any(|it| it.content == content.id);
+    let restores =
+        payload.is_some() && (has_users_of_rejected_data(state, &content) || state.services().any(is_behind));
     let payload = payload.filter(|payload| !state.has_same_data(*payload, current.payload));
     let next =
         payload.map(|it| (content.next_version(), it)).or(restores.then_some((number, current.payload)));

@@ -256,6 +256,7 @@ fn dispatch_request(state: &State, request: &Request, policy: DataPolicy, now: T
         Request::ChangeCronJob { name, action, now } => cron::change(state, name, action, *now),
         Request::CreateService { spec, networks } => service::create(state, spec, networks, now),
         Request::UpdateService { service, version, spec, networks } => {
+            strategy::check_no_canary(&*find_service(state, service)?, spec)?;
             autoscale::update(state, service, *version, spec, networks)
                 .map(|it| pending::update_pending_specs(state, it))
         }

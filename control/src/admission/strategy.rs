@@ -3,6 +3,7 @@
 use super::validate::invalid;
 use super::{AdmissionResult, Rejection, RequestResult, VolumeAction, find_service, volume};
 use crate::http::HttpSource;
+use crate::ids::ServiceId;
 use crate::model::{
     CanaryConfig, CanaryPhase, DeclaredSet, EndpointMode, Mode, PortMode, RolloutStrategy, Service,
     ServiceSpec, Slot, SlotOrdering, UpdateOptions, UpdateOrder,
@@ -13,6 +14,7 @@ use crate::state::{Change, State};
 use crate::time::Timestamp;
 use crate::volume_use::{self, VolumeIndex};
 use crate::{level, support, writers};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,16 +89,25 @@ pub(super) fn check(state: &State, changes: &[Change], now: Timestamp) -> Result
     Ok(added)
 }
 
-/// Keeps the updates among `changes` from starting a canary.
-pub(super) fn skip_canaries(state: &State, changes: &mut [Change]) {
+/// Keeps the updates among `changes` from starting a canary, except those of some services.
+pub(super) fn skip_canaries(state: &State, changes: &mut [Change], except: &BTreeSet<ServiceId>) {
     for change in changes {
         if let Change::UpdateService { service, spec, .. } = change
+            && !except.contains(service)
             && state
                 .service(*service)
                 .is_some_and(|it| it.spec.task != spec.task && it.next_canary(spec, false).is_some())
         {
             spec.strategy.get_or_insert_default().once.skips_canary = true;
         }
+    }
+}
+
+/// Rejects `--no-canary` while a canary runs. The new spec builds on the canary's, which would get all traffic untested.
+pub(super) fn check_no_canary(service: &Service, spec: &ServiceSpec) -> Result<(), Rejection> {
+    match service.active_canary().is_some() && spec.strategy.is_some_and(|it| it.once.skips_canary) {
+        true => undecided(service),
+        false => Ok(()),
     }
 }
 

@@ -163,6 +163,10 @@ declare! {
         pub unnamed: BTreeSet<String> [level 7],
         /// The stack's Kubernetes objects, which are copied from the state when the release is added.
         pub manifests: Vec<super::Manifest> [level 7],
+        /// The objects that belonged to no stack before, as in `changes`. A service has its earlier revision.
+        pub adopted: BTreeMap<String, u64> [level 7],
+        /// The adopted secrets and configs as they were before.
+        pub adopted_contents: Vec<ContentSpec> [level 7],
     }
 }
 
@@ -170,10 +174,11 @@ impl Release {
     /// Maximum number of releases that are kept for each owner.
     pub const KEPT_MAX: usize = 10;
 
-    /// The payloads that a rollback to this release needs.
+    /// The payloads that a rollback to or from this release needs.
     pub fn payload_ids(&self) -> impl Iterator<Item = PayloadId> {
         let of_services = self.set.services.iter().flat_map(|service| service.spec.task.payload_ids());
         let of_manifests = self.manifests.iter().flat_map(|it| it.values.values().copied());
-        of_services.chain(of_manifests).chain(self.set.contents.iter().map(|content| content.payload))
+        let contents = self.set.contents.iter().chain(&self.adopted_contents);
+        of_services.chain(of_manifests).chain(contents.map(|content| content.payload))
     }
 }

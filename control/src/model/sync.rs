@@ -102,6 +102,8 @@ declare! {
         pub id: String,
         /// The last log index before the commit was read. Its releases have higher ones.
         pub index: u64,
+        /// Whether it lacks a stack that the sync had deployed.
+        pub removes_stacks: bool,
     }
 }
 
@@ -143,6 +145,8 @@ declare! {
         pub drift_since: Option<Timestamp> [wire drift_since_ms],
         /// Why they could not be reverted.
         pub drift_error: String,
+        /// For a stack whose files are gone: the directories of the stacks that appeared instead.
+        pub replaced_by: BTreeSet<String>,
     }
 }
 
@@ -204,6 +208,15 @@ impl GitSync {
     /// When a stack's manual changes are reverted, unless the sync is paused.
     pub fn revert_at(&self, stack: &SyncedStack) -> Option<Timestamp> {
         stack.drift_since.map(|since| since.after(self.spec.drift_grace))
+    }
+
+    /// The directory of a new stack that must run before this one is removed.
+    pub fn awaited_replacement<'a>(&self, stack: &'a SyncedStack) -> Option<&'a String> {
+        let is_pending = |it: &SyncedStack| it.replaced_by.is_empty() && it.state != SyncState::Synced;
+        stack.replaced_by.iter().find(|path| {
+            self.rejected.contains_key(*path)
+                || self.stacks.values().any(|it| it.path == **path && is_pending(it))
+        })
     }
 
     /// A stack's state for listings, which is also `paused` or `drifted`.

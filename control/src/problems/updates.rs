@@ -14,8 +14,9 @@ pub(super) fn update_problem(state: &State, service: &Service, now: Timestamp) -
     let blocked = service.pending.as_ref().and_then(|_| rollout::dependency_failure(state, service, now));
     let blocked =
         blocked.map(|why| (Kind::UpdatePaused, service.rollout.at, format!("update not started: {why}")));
-    let (kind, since, text) =
-        blocked.or_else(|| classify_update(state, service, now)).or_else(|| rejected_data(state, service))?;
+    let (kind, since, text) = (blocked.or_else(|| outdated_data(state, service)))
+        .or_else(|| classify_update(state, service, now))
+        .or_else(|| rejected_data(state, service))?;
     let name = &service.spec.name;
     Some(Problem {
         severity: Severity::Warning,
@@ -66,4 +67,15 @@ fn rejected_data(state: &State, service: &Service) -> Option<(Kind, Timestamp, S
         let text = format!("uses version {version} of {kind} {name}, which a canary rejected; `rswarm {kind} update` replaces it");
         Some((Kind::Canary, content.meta.updated_at, text))
     })
+}
+
+/// New data that arrived during a canary has reached only the canary's tasks.
+fn outdated_data(state: &State, service: &Service) -> Option<(Kind, Timestamp, String)> {
+    let file = state.data_lost_with_canary(service).next()?;
+    let content = state.content(file.content)?;
+    let (kind, name, version) = (content.kind, &content.name, file.version);
+    let text = format!(
+        "its canary was rolled back, so it still uses version {version} of {kind} {name}; repeat `rswarm {kind} update`"
+    );
+    Some((Kind::Canary, service.spec_since, text))
 }

@@ -2,7 +2,7 @@
 
 use super::State;
 use crate::ids::{ContentId, PayloadId};
-use crate::model::{Content, ContentKind, HttpReference, Payload, Service, ServiceSpec};
+use crate::model::{Content, ContentFile, ContentKind, HttpReference, Payload, Service, ServiceSpec};
 use crate::time::Timestamp;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -95,6 +95,27 @@ impl State {
     /// Whether two payloads have the same bytes. Identical data can be stored under two IDs.
     pub(crate) fn has_same_data(&self, one: PayloadId, other: PayloadId) -> bool {
         one == other || self.payload(one).zip(self.payload(other)).is_some_and(|(a, b)| a.bytes == b.bytes)
+    }
+
+    /// Whether a file has the current data of its secret or config.
+    pub(crate) fn is_current_data(&self, file: &ContentFile) -> bool {
+        self.content(file.content)
+            .is_some_and(|it| self.has_same_data(it.current_version().1.payload, file.payload))
+    }
+
+    /// The files of a service whose current data only its rolled-back canary had.
+    pub(crate) fn data_lost_with_canary<'a>(
+        &'a self,
+        service: &'a Service,
+    ) -> impl Iterator<Item = &'a ContentFile> {
+        let canary =
+            service.previous.iter().rfind(|it| it.unpromoted).filter(|_| service.has_rejected_canary());
+        canary.into_iter().flat_map(move |canary| {
+            service.spec.task.content_files().filter(move |file| {
+                !self.is_current_data(file)
+                    && canary.spec.task.counterpart_of(file).is_some_and(|it| self.is_current_data(it))
+            })
+        })
     }
 
     /// Whether a service, one of its revisions or a live task has a file with this payload.

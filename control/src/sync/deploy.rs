@@ -1,9 +1,7 @@
 //! Deploys the stacks of a commit, each independently of the others.
 
-use super::{
-    Blocker, Commit, STACKS_MAX, admit, conflicting_claim, needs_stack, proposal, pruning, sanitize,
-};
-use crate::admission::{Rejection, Request, matches_release, record_unchanged};
+use super::{Blocker, Commit, STACKS_MAX, conflicting_claim, needs_stack, proposal, pruning, sanitize};
+use crate::admission::{Rejection, matches_release, record_unchanged};
 use crate::model::{
     DeclaredSet, GitSync, Release, ReleaseOutcome, SyncCommit, SyncDeadline, SyncState, SyncedStack,
     same_namespace,
@@ -26,14 +24,15 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
     }
     let mut sync = GitSync { commit: commit.id.clone(), error: String::new(), ..GitSync::clone(stored) };
     if sync.history.last().is_none_or(|last| last.id != commit.id) {
-        sync.history.push(SyncCommit { id: commit.id.clone(), index: state.applied_index() });
+        let removes_stacks = !pruning::removed_stacks(state, stored, commit).is_empty();
+        sync.history.push(SyncCommit { id: commit.id.clone(), index: state.applied_index(), removes_stacks });
         sync.history.drain(..sync.history.len().saturating_sub(HISTORY_MAX));
     }
     if sync.confirmed_commit != commit.id {
         // An approval does not cover a later return to the same commit.
         sync.confirmed_commit.clear();
     }
-    sync.confirmation = pruning::confirmation(state, stored, commit).unwrap_or_default();
+    sync.confirmation = super::confirmation(state, stored, commit).unwrap_or_default();
     if !sync.confirmation.is_empty() {
         for (_, stack) in sync.stacks.iter_mut().filter(|(name, _)| needs_stack(stored, name, &commit.id)) {
             stack.set_state("", SyncState::Waiting, "the commit needs confirmation".into(), now);
@@ -42,21 +41,18 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
     }
     sync.tag.clone_from(&commit.tag);
     claim_stacks(state, &mut sync, commit);
+    pruning::note_replacements(state, stored, &mut sync, commit);
     // Rejections are recorded last, because another stack may yet free a port or create a network.
     let mut blocked = Vec::new();
     for name in pruning::missing_stacks(stored, commit) {
-        let removal = match pruning::is_removable(state, stored, name) {
-            true => admit(state, stored, &Request::RemoveSet { owner: name.to_owned() }, now),
-            false => Ok(Vec::new()),
-        };
-        match removal {
-            Ok(changes) => {
-                sync.stacks.remove(name);
-                return proposal(state, sync, changes);
-            }
-            Err(error) => {
-                blocked.push((name, Blocker::Unavailable(format!("cannot remove the stack: {error}"))))
-            }
+        let awaited = sync.stacks.get(name).and_then(|it| sync.awaited_replacement(it)).cloned();
+        if let Some(path) = awaited.filter(|_| !pruning::is_in_the_way(state, &sync, name, commit, now)) {
+            let why = format!(
+                "it is removed once the new stack in {path} runs; `rswarm stack rm {name}` removes it now"
+            );
+            blocked.push((name, Blocker::Unavailable(why)));
+        } else if let Some(changes) = pruning::remove_stack(state, stored, &mut sync, name, now) {
+            return proposal(state, sync, changes);
         }
     }
     for source in commit.stacks.iter().filter(|source| !sync.rejected.contains_key(&source.path)) {
@@ -100,7 +96,11 @@ fn claim_stacks(state: &State, sync: &mut GitSync, commit: &Commit) {
         };
         match rejection {
             Some(why) => drop(sync.rejected.insert(path.clone(), sanitize(&why))),
-            None => sync.stacks.entry(name).or_default().path.clone_from(path),
+            None => {
+                let stack = sync.stacks.entry(name).or_default();
+                stack.path.clone_from(path);
+                stack.replaced_by.clear();
+            }
         }
     }
 }

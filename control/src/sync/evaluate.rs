@@ -1,7 +1,7 @@
-//! The decisions that need no repository: the outcome of deployments, automatic rollbacks and drift correction.
+//! The decisions that need no repository: the outcome of deployments, pruning, rollbacks and drift correction.
 
 use super::verdict::{Verdict, judge};
-use super::{admit, proposal, sanitize};
+use super::{admit, proposal, pruning, sanitize};
 use crate::admission::{Rejection, Request, SyncAction, drifted_objects};
 use crate::model::{GitSync, Release, SyncDeadline, SyncState, SyncedStack, short_commit};
 use crate::orchestrator::format_seconds;
@@ -20,6 +20,10 @@ pub fn evaluate(state: &State, name: &str, now: Timestamp) -> Vec<Change> {
     if sync.resume_at.take_if(|at| *at <= now).is_some() {
         sync.paused = false;
     }
+    if let Some(name) = stored.replaced_stack() {
+        let changes = pruning::remove_stack(state, stored, &mut sync, name, now);
+        return proposal(state, sync, changes.unwrap_or_default());
+    }
     let mut stacks = sync.stacks.iter_mut().filter(|(_, stack)| !stored.paused && !stack.paused);
     let changes = stacks.find_map(|(name, stack)| {
         Evaluation { state, sync: stored, name, stack, now }.run().filter(|changes| !changes.is_empty())
@@ -31,7 +35,17 @@ impl GitSync {
     /// Whether [`evaluate`] may have something to do before the record changes again.
     pub fn is_active(&self) -> bool {
         let is_open = |it: &SyncedStack| it.deadline.is_some() || it.drift_since.is_some() || may_recover(it);
-        self.resume_at.is_some() || !self.paused && self.stacks.values().any(|it| !it.paused && is_open(it))
+        self.resume_at.is_some()
+            || self.replaced_stack().is_some()
+            || !self.paused && self.stacks.values().any(|it| !it.paused && is_open(it))
+    }
+
+    /// A stack that is about to be removed, because its replacements run.
+    pub fn replaced_stack(&self) -> Option<&str> {
+        let is_replaced = |it: &SyncedStack| {
+            !self.paused && !it.paused && !it.replaced_by.is_empty() && self.awaited_replacement(it).is_none()
+        };
+        self.stacks.iter().find(|(_, it)| is_replaced(it)).map(|(name, _)| name.as_str())
     }
 }
 
@@ -116,7 +130,7 @@ impl Evaluation<'_> {
         removals
     }
 
-    /// The removals that have waited for the release's canaries.
+    /// The removals that have waited for the release to succeed.
     fn prune(&self, release: &Release) -> Result<Vec<Change>, Rejection> {
         if !self.sync.spec.prune {
             return Ok(Vec::new());
@@ -138,7 +152,8 @@ impl Evaluation<'_> {
             self.fail(&format!("{why}; there is no good release to return to"));
             return None;
         }
-        let request = Request::RollbackSet { owner: self.name.to_owned(), to: Some(good) };
+        let action = SyncAction::Restore { stack: self.name.to_owned(), release: good };
+        let request = Request::ChangeSync { name: self.sync.name.clone(), action };
         let changes = admit(self.state, self.sync, &request, self.now)
             .inspect_err(|error| self.fail(&format!("{why}; cannot roll back to release {good}: {error}")))
             .ok()?;

@@ -4,17 +4,19 @@
 //! Both return one proposal, which changes at most one stack and the sync's record of it atomically. Call them until
 //! they return no changes. A proposal is stale if the record has changed meanwhile.
 
+mod confirmation;
 mod deploy;
 mod evaluate;
 mod notices;
 mod pruning;
 mod verdict;
 
+pub use confirmation::confirmation;
 pub use deploy::deploy;
 pub use evaluate::evaluate;
 pub(crate) use notices::describe_drift;
 pub use notices::{drift_warning, pause_notice};
-pub use pruning::{confirmation, removed_stacks};
+pub use pruning::removed_stacks;
 
 use crate::access::Caller;
 use crate::admission::{Rejection, Request, admit_as, record_write};

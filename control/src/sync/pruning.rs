@@ -1,18 +1,12 @@
-//! Decides what a commit removes and when, and whether a user must confirm that.
+//! Decides what a commit removes, and when.
 
-use super::{Commit, StackSource, admit, conflicting_claim, needs_stack, sanitize};
-use crate::admission::{OwnedObjects, Rejection, Request, objects_by_owner};
-use crate::model::{DeclaredSet, GitSync, Mount, Service, local_name, short_commit};
+use super::{Commit, StackSource, admit, needs_stack, sanitize};
+use crate::admission::{Rejection, Request, objects_by_owner};
+use crate::model::{DeclaredService, DeclaredSet, GitSync, Mount, PortMode, ServiceSpec, SyncState};
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
-use crate::volume_use::has_anonymous;
-use std::collections::{BTreeMap, BTreeSet};
-
-/// A commit may always remove this many objects.
-const UNCONFIRMED_MAX: usize = 2;
-
-/// The kinds and names of objects.
-type Objects<'a> = BTreeSet<(&'static str, &'a str)>;
+use crate::writers::may_share_volume;
+use std::collections::BTreeSet;
 
 /// The stacks that a commit removes from the cluster.
 pub fn removed_stacks<'a>(state: &State, sync: &'a GitSync, commit: &Commit) -> Vec<&'a str> {
@@ -27,145 +21,141 @@ pub(super) fn missing_stacks<'a>(sync: &'a GitSync, commit: &Commit) -> Vec<&'a 
 }
 
 /// A sync only removes stacks that it has deployed.
-pub(super) fn is_removable(state: &State, sync: &GitSync, stack: &str) -> bool {
+fn is_removable(state: &State, sync: &GitSync, stack: &str) -> bool {
     let is_deployed = sync.stacks.get(stack).is_some_and(|it| !it.applied_commit.is_empty());
     sync.spec.prune && is_deployed && !state.releases_of(stack).is_empty()
 }
 
-/// Admits a commit's set. During a canary, the stable tasks may need what the set omits. Its release then only lists
-/// those removals, and [`evaluate`](super::evaluate) makes them once the release has succeeded.
+/// Removes a stack whose files are gone from the cluster and from `sync`, or records why that is impossible.
+pub(super) fn remove_stack(
+    state: &State,
+    stored: &GitSync,
+    sync: &mut GitSync,
+    name: &str,
+    now: Timestamp,
+) -> Option<Vec<Change>> {
+    let removal = match is_removable(state, stored, name) {
+        true => admit(state, stored, &Request::RemoveSet { owner: name.to_owned() }, now),
+        false => Ok(Vec::new()),
+    };
+    match removal {
+        Ok(changes) => sync.stacks.remove(name).map(|_| changes),
+        Err(error) => {
+            let (stack, why) =
+                (sync.stacks.get_mut(name)?, sanitize(&format!("cannot remove the stack: {error}")));
+            stack.replaced_by.clear();
+            stack.set_state(&sync.commit, SyncState::Waiting, why, now);
+            None
+        }
+    }
+}
+
+/// A stack that disappears while others appear may have been renamed or split, so it stays until those run.
+pub(super) fn note_replacements(state: &State, stored: &GitSync, sync: &mut GitSync, commit: &Commit) {
+    let is_new = |it: &&StackSource| {
+        !stored.stacks.contains_key(it.name_in(stored)) && !stored.rejected.contains_key(&it.path)
+    };
+    let new = Vec::from_iter(commit.stacks.iter().filter(is_new).map(|it| it.path.clone()));
+    for name in removed_stacks(state, stored, commit) {
+        if let Some(stack) = sync.stacks.get_mut(name) {
+            stack.replaced_by.extend(new.iter().cloned());
+            stack.replaced_by.retain(|path| commit.stacks.iter().any(|it| it.path == *path));
+        }
+    }
+}
+
+/// Whether a replacement of a stack can be deployed once that is removed, but not beside it.
+pub(super) fn is_in_the_way(
+    state: &State,
+    sync: &GitSync,
+    name: &str,
+    commit: &Commit,
+    now: Timestamp,
+) -> bool {
+    let removal = admit(state, sync, &Request::RemoveSet { owner: name.to_owned() }, now);
+    let Some(without) = removal.ok().and_then(|it| state_after(state, &it, now)) else { return false };
+    let is_replacement = |it: &&StackSource| {
+        let is_listed = sync.stacks.get(name).is_some_and(|old| old.replaced_by.contains(&it.path));
+        is_listed && it.blocker.is_none() && needs_stack(sync, &it.name, &commit.id)
+    };
+    let old = objects_by_owner(state).remove(name).unwrap_or_default().services;
+    commit.stacks.iter().filter(is_replacement).filter_map(|it| it.set.as_ref()).any(|set| {
+        let fits = |state| admit(state, sync, &Request::ApplySet(set.clone()), now).is_ok();
+        fits(&without) && (!fits(state) || old.iter().any(|it| competes(&it.spec, set)))
+    })
+}
+
+/// Admits a commit's set. The running tasks may need what the set omits, and a rollback cannot bring back a value that
+/// was set by hand. So its release only lists the removals, and [`evaluate`](super::evaluate) makes them once it has
+/// succeeded. Services go at once only if new ones need their ports, routes or volumes.
 pub(super) fn admit_set(
     state: &State,
     sync: &GitSync,
     set: &DeclaredSet,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
-    let pruning = admit(state, sync, &Request::ApplySet(set.clone()), now)?;
-    if !set.prune || !leaves_canary(state, set, &pruning, now) {
+    let mut pruning = admit(state, sync, &Request::ApplySet(set.clone()), now)?;
+    if !set.prune {
         return Ok(pruning);
     }
-    let request = Request::ApplySet(DeclaredSet { prune: false, ..set.clone() });
-    let mut changes = admit(state, sync, &request, now).map_err(|error| {
-        Rejection::FailedPrecondition(format!(
-            "{error}\nhelp: nothing is pruned until the canary is promoted, so remove the old objects in a commit of \
+    let mut removed = pruning.iter().filter_map(|change| match change {
+        Change::RemoveService { service, .. } => Some(&state.service(*service)?.spec),
+        _ => None,
+    });
+    let is_new = |it: &DeclaredService| state.service_by_name(&it.spec.name).is_none();
+    let new = DeclaredSet {
+        services: set.services.iter().filter(|it| is_new(it)).cloned().collect(),
+        ..DeclaredSet::default()
+    };
+    let deferred = match removed.find(|it| !set.cron_jobs.contains_key(&it.name) && competes(it, &new)) {
+        Some(old) => Err(Rejection::FailedPrecondition(format!(
+            "a new service needs a volume, path or host port of service {}",
+            old.name
+        ))),
+        None => admit(state, sync, &Request::ApplySet(DeclaredSet { prune: false, ..set.clone() }), now),
+    };
+    match deferred {
+        Ok(mut changes) => {
+            let is_release = |change: &Change| matches!(change, Change::AddRelease(_));
+            changes.retain(|change| !is_release(change));
+            changes.extend(pruning.into_iter().filter(is_release));
+            Ok(changes)
+        }
+        Err(error) if leaves_canary(state, set, &pruning, now) => {
+            Err(Rejection::FailedPrecondition(format!(
+                "{error}\nhelp: nothing is pruned until the canary is promoted, so remove the old objects in a commit of \
              their own"
-        ))
-    })?;
-    let is_release = |change: &Change| matches!(change, Change::AddRelease(_));
-    changes.retain(|change| !is_release(change));
-    changes.extend(pruning.into_iter().filter(is_release));
-    Ok(changes)
+            )))
+        }
+        Err(_) => {
+            pruning.retain(|change| !matches!(change, Change::RemoveContent { .. }));
+            Ok(pruning)
+        }
+    }
+}
+
+/// Whether a service of the set would write to the data of an old one, or listen on its host ports.
+fn competes(old: &ServiceSpec, set: &DeclaredSet) -> bool {
+    let uses_host_ports = |spec: &ServiceSpec| {
+        spec.task.is_on_host() || spec.endpoint.ports.iter().any(|it| it.mode == PortMode::Host)
+    };
+    set.services.iter().map(|it| &it.spec).any(|new| {
+        let is_shared = |path| new.task.mounts().any(|it| it.writable_data_path() == Some(path));
+        may_share_volume(&old.task, &new.task)
+            || old.task.mounts().filter_map(Mount::writable_data_path).any(is_shared)
+            || uses_host_ports(old) && uses_host_ports(new)
+    })
 }
 
 /// Whether a canary runs or waits for its dependencies after these changes.
 fn leaves_canary(state: &State, set: &DeclaredSet, changes: &[Change], now: Timestamp) -> bool {
+    state_after(state, changes, now).is_some_and(|after| {
+        let mut services = set.services.iter().filter_map(|it| after.service_by_name(&it.spec.name));
+        services.any(|it| it.next_canary(it.desired_spec(), false).is_some())
+    })
+}
+
+fn state_after(state: &State, changes: &[Change], now: Timestamp) -> Option<State> {
     let mut after = Transaction::new(state.clone(), state.applied_index() + 1, now);
-    changes.iter().all(|change| after.apply(change).is_ok())
-        && set
-            .services
-            .iter()
-            .filter_map(|it| after.state.service_by_name(&it.spec.name))
-            .any(|it| it.next_canary(it.desired_spec(), false).is_some())
-}
-
-/// Why a commit needs confirmation, if it does.
-pub fn confirmation(state: &State, sync: &GitSync, commit: &Commit) -> Option<String> {
-    if sync.confirmed_commit == commit.id {
-        return None;
-    }
-    let owned = objects_by_owner(state);
-    let downgrade = commit
-        .is_downgrade
-        .then(|| format!("goes back to tag {}, because {} was deleted", commit.tag, sync.tag));
-    let removal = describe_rename(state, &owned, sync, commit)
-        .or_else(|| describe_removals(state, &owned, sync, commit));
-    let effects = Vec::from_iter(downgrade.into_iter().chain(removal)).join(", and ");
-    (!effects.is_empty()).then(|| sanitize(&format!("commit {} {effects}", short_commit(&commit.id))))
-}
-
-/// A stack with data counts as renamed if it disappears while a new one resembles it, or cannot be read.
-fn describe_rename(
-    state: &State,
-    owned: &BTreeMap<String, OwnedObjects>,
-    sync: &GitSync,
-    commit: &Commit,
-) -> Option<String> {
-    let is_new = |source: &&StackSource| !owned.contains_key(source.name_in(sync));
-    let is_known = |path: &String| {
-        sync.rejected.contains_key(path)
-            || sync.stacks.values().any(|it| it.path == *path && it.applied_commit.is_empty())
-    };
-    missing_stacks(sync, commit).into_iter().find_map(|old| {
-        let objects = owned.get(old)?;
-        let specs = || objects.services.iter().map(|it| &it.spec).chain(objects.cron_jobs.iter().map(|it| &it.job));
-        let names: BTreeSet<&str> = specs().map(|it| it.name.strip_prefix(old).unwrap_or(&it.name)).collect();
-        let volumes: BTreeSet<&str> = specs().flat_map(|it| it.task.mounts()).filter_map(volume_name).collect();
-        let is_anonymous = |service: &Service| state.tasks_of(service.id).any(|task| has_anonymous(state, task));
-        let has_unnamed = objects.services.iter().any(|it| is_anonymous(it));
-        let new = commit.stacks.iter().filter(is_new).find(|source| match &source.set {
-            Some(set) => {
-                let specs = || set.services.iter().map(|it| &it.spec);
-                let mounted: BTreeSet<&str> = specs().flat_map(|it| it.task.mounts()).filter_map(volume_name).collect();
-                let replaces_volume = !volumes.is_subset(&mounted) && !mounted.is_subset(&volumes);
-                (replaces_volume || has_unnamed) && specs().any(|it| names.contains(it.name.strip_prefix(&set.owner).unwrap_or(&it.name)))
-            }
-            None => source.blocker.is_some() && !is_known(&source.path) && (has_unnamed || !volumes.is_empty()),
-        })?;
-        Some(format!(
-            "replaces stack {old} with the one in {}, which starts with empty volumes; to keep them, set `name: {}` in its Compose file",
-            new.path,
-            local_name(old)
-        ))
-    })
-}
-
-fn volume_name(mount: &Mount) -> Option<&str> {
-    let Mount::Volume { source, .. } = mount else { return None };
-    Some(source.as_str()).filter(|name| !name.is_empty())
-}
-
-fn describe_removals(
-    state: &State,
-    owned: &BTreeMap<String, OwnedObjects>,
-    sync: &GitSync,
-    commit: &Commit,
-) -> Option<String> {
-    let objects_of = |stack: &str| owned.get(stack).map(existing).unwrap_or_default();
-    let mut all: Objects = sync.stacks.keys().flat_map(|stack| objects_of(stack)).collect();
-    let mut removed: Objects = removed_stacks(state, sync, commit).into_iter().flat_map(objects_of).collect();
-    for source in
-        commit.stacks.iter().filter(|it| conflicting_claim(state, sync, &it.name, &it.path).is_none())
-    {
-        let objects = objects_of(&source.name);
-        if let Some(set) =
-            source.set.as_ref().filter(|_| sync.spec.prune && needs_stack(sync, &source.name, &commit.id))
-        {
-            removed.extend(&objects - &declared(set));
-        }
-        all.extend(objects);
-    }
-    (removed.len() > UNCONFIRMED_MAX && removed.len() * 2 > all.len()).then(|| {
-        let names: Vec<_> = removed.iter().map(|(kind, name)| format!("{kind} {name}")).collect();
-        format!("removes {} of {} objects: {}", removed.len(), all.len(), names.join(", "))
-    })
-}
-
-/// The objects that can be pruned. Cron jobs count as services, as in Compose files.
-fn existing(owned: &OwnedObjects) -> Objects<'_> {
-    let all = (owned.services.iter().map(|it| ("service", &it.spec.name, &it.declaration)))
-        .chain(owned.cron_jobs.iter().map(|it| ("service", &it.name, &it.declaration)))
-        .chain(owned.networks.iter().map(|it| ("network", &it.name, &it.declaration)))
-        .chain(owned.contents.iter().map(|it| (it.kind.word(), &it.name, &it.declaration)))
-        .chain(owned.backups.iter().map(|it| ("backup policy", &it.volume, &it.declaration)));
-    all.filter(|(.., declaration)| declaration.is_some())
-        .map(|(kind, name, _)| (kind, name.as_str()))
-        .collect()
-}
-
-fn declared(set: &DeclaredSet) -> Objects<'_> {
-    let all = (set.services.iter().map(|it| &it.spec.name).chain(&set.keep).map(|name| ("service", name)))
-        .chain(set.networks.iter().map(|it| ("network", &it.name)))
-        .chain(set.contents.iter().map(|it| (it.kind.word(), &it.name)))
-        .chain(set.backups.keys().map(|volume| ("backup policy", volume)));
-    all.map(|(kind, name)| (kind, name.as_str())).collect()
+    changes.iter().all(|change| after.apply(change).is_ok()).then_some(after.state)
 }

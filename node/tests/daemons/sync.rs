@@ -69,6 +69,7 @@ fn commits_are_deployed_rolled_back_and_pruned() {
 
     server.require_token(Some("hunter3"));
     until(node, "events --since 1h --filter sync=stacks", &["fail", "401"]);
+    run(node, &format!("sync update stacks {token_file}")).rejected(1, &["keeps its token", "401"]);
     std::fs::write(&token, "hunter3").unwrap();
     ok(&format!("sync update stacks --branch main {token_file}"));
     server.git(&["branch", "-m", "main", "other"]).unwrap();

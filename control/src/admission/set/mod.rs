@@ -4,6 +4,7 @@
 //!
 //! The objects of a set reference each other by name, including those that the set itself creates.
 
+mod adoption;
 mod compose;
 mod created_paths;
 mod declaration;
@@ -31,7 +32,7 @@ pub use warnings::set_warnings;
 
 use super::{AdmissionResult, DataPolicy, Rejection, RequestResult, manifests, validate};
 use crate::ids::ServiceId;
-use crate::model::{DeclaredService, DeclaredSet, Manifest, QualifiedName, local_name};
+use crate::model::{DeclaredService, DeclaredSet, Manifest, QualifiedName, Release, local_name};
 use crate::spelling::sanitize_for_display;
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
@@ -67,16 +68,20 @@ pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: T
 pub(super) fn rollback(state: &State, owner: &str, to: Option<u64>, now: Timestamp) -> AdmissionResult {
     let owner = QualifiedName::normalize(owner);
     let former = find_release(state, owner, to)?;
+    plan_release(state, &rollback_set(state, former), Some(former.number), DependencyGating::NewServices, now)
+}
+
+fn rollback_set(state: &State, former: &Release) -> DeclaredSet {
     let mut set = super::uploads::rollback_set(state, release::for_rollback(state, former));
     if former.index == 0 && set.compose.is_none() {
         // Earlier versions did not record whether a release came from `up`.
-        set.compose = OwnedObjects::for_owner(state, owner)
+        set.compose = OwnedObjects::for_owner(state, &set.owner)
             .services
             .iter()
             .find_map(|it| it.declaration.clone()?.compose);
         set.compose.iter_mut().for_each(|project| project.anonymous_generation = 0);
     }
-    plan_release(state, &set, Some(former.number), DependencyGating::NewServices, now)
+    set
 }
 
 /// Removes all objects of an owner, including those created with the Docker CLI.
@@ -97,7 +102,7 @@ pub(super) fn remove(state: &State, owner: &str, now: Timestamp) -> AdmissionRes
         return Err(Rejection::NotFound(format!("nothing is deployed under the name {owner}")));
     }
     let set = DeclaredSet { owner: owner.to_owned(), prune: true, ..DeclaredSet::default() };
-    let (mut changes, _) = plan_changes(state, &set, &owned, now)?;
+    let (mut changes, _) = plan_changes(state, &set, &owned, &[], now)?;
     changes.extend(manifests::restore(state, owner, &[])?);
     if is_released {
         changes.push(Change::DropReleases { owner: owner.to_owned() });
@@ -113,11 +118,12 @@ fn plan_release(
     gating: DependencyGating,
     now: Timestamp,
 ) -> AdmissionResult {
-    let owned = OwnedObjects::removable_by(state, set);
-    let (mut changes, ungated) = plan_changes(state, set, &owned, now)?;
+    let mut owned = OwnedObjects::removable_by(state, set);
+    let adopted = rollback_to.map(|to| adoption::take(state, set, to, &mut owned)).unwrap_or_default();
+    let (mut changes, ungated) = plan_changes(state, set, &owned, &adopted, now)?;
     if let Some(to) = rollback_to {
-        versions::keep_stable_versions(state, &set.owner, to, &mut changes);
-        super::strategy::skip_canaries(state, &mut changes);
+        let with_new_data = versions::keep_stable_versions(state, &set.owner, to, &mut changes);
+        super::strategy::skip_canaries(state, &mut changes, &with_new_data);
     }
     let (mut changes, after) = gate::apply(state, ungated, set, changes, gating, now)?;
     let after = super::autoscale::declare(state, after, set, &mut changes, now)?;
@@ -154,12 +160,13 @@ fn plan_changes(
     state: &State,
     set: &DeclaredSet,
     owned: &OwnedObjects,
+    adopted: &[adoption::Adopted],
     now: Timestamp,
 ) -> Result<(Vec<Change>, State), Rejection> {
     // All changed objects get the same version: the index of the log entry that will hold these changes.
     let mut transaction = Transaction::new(state.clone(), state.applied_index() + 1, now);
     let mut changes = Vec::new();
-    let mut steps = step::ordered_steps(set, owned);
+    let mut steps = step::ordered_steps(set, owned, adopted);
     let context = step::ApplyContext::new(state, set);
     // An object may need something that another object releases, such as a port. So a failed step is retried after
     // the other steps.

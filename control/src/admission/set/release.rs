@@ -60,7 +60,7 @@ pub(super) fn record(
     let changed = object_outcomes(before, after, set).into_iter().filter(|it| it.change != Done::Unchanged);
     let changes =
         changed.map(|it| (format!("{} {}", it.kind, it.name), it.change.word().to_owned())).collect();
-    let named = set.services.len();
+    let (named, adoption) = (set.services.len(), super::adoption::record(before, set));
     // A rollback to this release keeps the anonymous volumes, and restarts only what differs.
     let mut set = DeclaredSet {
         keep: BTreeSet::new(),
@@ -85,10 +85,11 @@ pub(super) fn record(
         }
     }
     let number = last.map_or(0, |last| last.number) + 1;
-    let (outcome, changes, unnamed) = match before.feature_level() >= level::ROLLOUTS {
-        true => (Some(ReleaseOutcome::InProgress), changes, unnamed),
-        false => Default::default(),
-    };
+    let (outcome, changes, unnamed, (adopted, adopted_contents)) =
+        match before.feature_level() >= level::ROLLOUTS {
+            true => (Some(ReleaseOutcome::InProgress), changes, unnamed, adoption),
+            false => Default::default(),
+        };
     let (author, reason) = (String::new(), String::new());
     Release {
         number,
@@ -102,6 +103,8 @@ pub(super) fn record(
         changes,
         unnamed,
         manifests: Vec::new(),
+        adopted,
+        adopted_contents,
     }
 }
 
@@ -187,15 +190,17 @@ pub(super) fn for_rollback(state: &State, former: &Release) -> DeclaredSet {
     DeclaredSet { keep, ..set }
 }
 
-/// The payload of a secret or config in the last of `releases`, if it was updated manually after the first release.
+/// The payload of a secret or config in the last of `releases` that has it, if it was updated manually after the first release.
 fn rotated_payload(state: &State, releases: &[&Arc<Release>], content: &ContentSpec) -> Option<PayloadId> {
     let ContentSpec { kind, name, .. } = content;
     let of = |release: &Release| {
         release.set.contents.iter().find(|it| (it.kind, &it.name) == (*kind, name)).map(|it| it.payload)
     };
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
-    let (deployed, current) =
-        (of(releases.last()?)?, state.content_by_name(*kind, name)?.current_version().1.payload);
+    let (deployed, current) = (
+        releases.iter().rev().find_map(|it| of(it))?,
+        state.content_by_name(*kind, name)?.current_version().1.payload,
+    );
     // If the project file was edited to match a manual update, the next release has a new value but records no change.
     let has_caught_up = releases.windows(2).any(|pair| {
         let differs = of(pair[0]).zip(of(pair[1])).is_some_and(|(old, new)| bytes(old) != bytes(new));

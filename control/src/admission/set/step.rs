@@ -3,6 +3,7 @@
 use super::super::{
     Rejection, RequestResult, attachment, backup, content, cron, network, service, uploads, validate,
 };
+use super::adoption::Adopted;
 use super::declaration::{check_ownership, compose_project, new_declaration, renews_anonymous_volumes};
 use super::fields::three_way_merge;
 use super::owned::resolve_owner;
@@ -65,6 +66,8 @@ pub(super) enum ApplyStep<'a> {
     CronJob(&'a DeclaredService, &'a CronSpec),
     /// Create or change a volume's backup policy.
     Backup(&'a str, &'a BackupSpec),
+    /// Hand back an object that a later release has adopted.
+    Disown(&'a Adopted),
     /// Remove a secret or a config that the set no longer names.
     RemoveContent(ContentId),
     /// Remove a network that the set no longer names, once nothing uses it.
@@ -73,7 +76,11 @@ pub(super) enum ApplyStep<'a> {
 
 /// All steps in their default order: removed services release names and ports first, and networks are created before
 /// services join them. Objects in `owned` that the set does not name are removed.
-pub(super) fn ordered_steps<'a>(set: &'a DeclaredSet, owned: &'a OwnedObjects) -> Vec<ApplyStep<'a>> {
+pub(super) fn ordered_steps<'a>(
+    set: &'a DeclaredSet,
+    owned: &'a OwnedObjects,
+    adopted: &'a [Adopted],
+) -> Vec<ApplyStep<'a>> {
     let mut steps = Vec::new();
     let gone = owned.backups.iter().filter(|policy| !set.backups.contains_key(&policy.volume));
     steps.extend(gone.map(|policy| ApplyStep::RemoveBackup(&policy.volume)));
@@ -87,6 +94,7 @@ pub(super) fn ordered_steps<'a>(set: &'a DeclaredSet, owned: &'a OwnedObjects) -
     let (fixed, pooled): (Vec<_>, Vec<_>) = set.networks.iter().partition(|network| network.subnet.is_some());
     steps.extend(fixed.into_iter().chain(pooled).map(ApplyStep::Network));
     steps.extend(set.contents.iter().map(ApplyStep::Content));
+    steps.extend(adopted.iter().map(ApplyStep::Disown));
     steps.extend(in_dependency_order(set).into_iter().map(|declared| {
         match set.cron_jobs.get(&declared.spec.name) {
             Some(cron) => ApplyStep::CronJob(declared, cron),
@@ -147,6 +155,7 @@ impl ApplyStep<'_> {
                 .map_err(|rejected| rejected.with_object_prefix(&format!("cron job {}", declared.spec.name))),
             Self::Backup(volume, spec) => scheduled::declare_backup(state, set, volume, spec)
                 .map_err(|rejected| rejected.with_object_prefix(&format!("backup policy {volume}"))),
+            Self::Disown(adopted) => adopted.plan_changes(state),
             Self::RemoveCronJob(name) => cron::remove(state, name).map(|(changes, _)| changes),
             Self::RemoveBackup(volume) => backup::remove(state, volume).map(|(changes, _)| changes),
             Self::RemoveContent(id) => {
@@ -241,10 +250,12 @@ fn declare_content(
     }
     // If the value is unchanged since the last release, keep any manual update made since then.
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
-    let last = super::versions::without_rejected(state, releases, spec).last();
-    let is_repeated = last.iter().flat_map(|last| &last.set.contents).any(|former| {
-        (former.kind, &former.name) == (spec.kind, &spec.name) && bytes(former.payload) == bytes(spec.payload)
-    });
+    let earlier = super::versions::without_rejected(state, releases, spec).iter().rev();
+    // Releases may have omitted it while its removal was deferred.
+    let earlier = earlier.take(if content.declaration.is_some() { usize::MAX } else { 1 });
+    let last =
+        earlier.flat_map(|it| &it.set.contents).find(|it| (it.kind, &it.name) == (spec.kind, &spec.name));
+    let is_repeated = last.is_some_and(|it| bytes(it.payload) == bytes(spec.payload));
     let (id, payload) = (content.id.to_string(), Some(spec.payload).filter(|_| !is_repeated));
     let (mut changes, _) = content::update(state, spec.kind, &id, None, Some(&spec.labels), payload)?;
     push_declaration(&mut changes, Object::Content(content.id), content.declaration.as_ref(), declaration);

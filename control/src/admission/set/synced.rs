@@ -37,7 +37,7 @@ pub(crate) fn record_unchanged(state: &State, set: &DeclaredSet, now: Timestamp)
 /// The objects whose declared fields differ from a release, such as `service shop_web`.
 pub(crate) fn drifted_objects(state: &State, release: &Release, now: Timestamp) -> BTreeSet<String> {
     let set = set_to_restore(state, release);
-    let planned = plan_changes(state, &set, &OwnedObjects::default(), now);
+    let planned = plan_changes(state, &set, &OwnedObjects::default(), &[], now);
     let Ok(restored) =
         planned.and_then(|(mut changes, it)| autoscale::declare(state, it, &set, &mut changes, now))
     else {
@@ -80,7 +80,7 @@ fn suspended_services<'a>(state: &'a State, set: &'a DeclaredSet) -> impl Iterat
     services.filter(move |it| is_synced && it.autoscale.as_ref().is_some_and(|it| it.is_suspended))
 }
 
-/// Removes the objects that a release has left for its canaries' stable tasks.
+/// Removes the objects that a release has left in place until its success.
 pub(in crate::admission) fn prune(
     state: &State,
     release: &Release,
@@ -97,7 +97,27 @@ pub(in crate::admission) fn prune(
     owned.cron_jobs.retain(|it| is_removed("cron job", &it.name));
     owned.backups.retain(|it| is_removed("backup policy", &it.volume));
     let empty = DeclaredSet { owner: release.set.owner.clone(), ..DeclaredSet::default() };
-    Ok(plan_changes(state, &empty, &owned, now)?.0)
+    Ok(plan_changes(state, &empty, &owned, &[], now)?.0)
+}
+
+/// Rolls back to a release. Unlike `stack rollback`, this keeps the current data of external secrets and configs: no
+/// commit has changed it, and the earlier data may have been revoked.
+pub(in crate::admission) fn roll_back(state: &State, release: &Release, now: Timestamp) -> AdmissionResult {
+    let mut set = super::rollback_set(state, release);
+    for service in &mut set.services {
+        // New data would run a job again.
+        let job = state.service_by_name(&service.spec.name).filter(|it| it.spec.mode.is_job());
+        let containers = &mut Arc::make_mut(&mut service.spec.task).containers;
+        for (kind, file) in containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {
+            if file.version != 0
+                && let Some(content) = state.content_by_name(kind, &file.name)
+                && job.is_none_or(|it| it.spec.task.counterpart_of(file) != Some(file))
+            {
+                (file.content, file.version, file.payload) = (content.id, 0, Default::default());
+            }
+        }
+    }
+    plan_release(state, &set, Some(release.number), DependencyGating::NewServices, now)
 }
 
 /// Applies a release again. Unlike a rollback, this removes nothing and keeps rotated secrets.

@@ -1,7 +1,9 @@
 //! Keeps the secret and config data of a canary from reaching stable tasks through a rollback.
 
+use crate::ids::ServiceId;
 use crate::model::{ContentSpec, Release, ReleaseOutcome, TaskSpec};
 use crate::state::{Change, State};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Leaves out the latest releases whose data for a secret or config was rejected by a canary. That data is not current,
@@ -23,8 +25,16 @@ pub(super) fn without_rejected<'a, 'b>(
 }
 
 /// In a rollback to the last good release, a service with a running or rejected canary returns to exactly its stable
-/// tasks, even if those have other versions of secrets and configs that the rollback itself leaves alone.
-pub(super) fn keep_stable_versions(state: &State, owner: &str, to: u64, changes: &mut [Change]) {
+/// tasks, even if the release has older versions of secrets and configs.
+///
+/// Returns the services whose stable tasks lack only a manual update of such data, which needs a canary of its own.
+pub(super) fn keep_stable_versions(
+    state: &State,
+    owner: &str,
+    to: u64,
+    changes: &mut [Change],
+) -> BTreeSet<ServiceId> {
+    let mut with_new_data = BTreeSet::new();
     let is_newer = |it: &&Arc<Release>| it.number > to && it.rollback_to != Some(to);
     if state
         .releases_of(owner)
@@ -32,7 +42,7 @@ pub(super) fn keep_stable_versions(state: &State, owner: &str, to: u64, changes:
         .filter(is_newer)
         .any(|it| it.outcome == Some(ReleaseOutcome::Succeeded))
     {
-        return;
+        return with_new_data;
     }
     let restored = Vec::from_iter(changes.iter().filter_map(|change| match change {
         Change::UpdateContent { content, payload: Some(_), .. } => Some(*content),
@@ -48,13 +58,18 @@ pub(super) fn keep_stable_versions(state: &State, owner: &str, to: u64, changes:
         };
         // A restart during the canary has replaced only the canary's tasks.
         let mut task = TaskSpec { force: stable.force, ..TaskSpec::clone(&spec.task) };
+        let mut has_new_data = false;
         for (_, file) in task.containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {
             if let Some(kept) = stable.counterpart_of(file).filter(|it| !restored.contains(&it.content)) {
+                has_new_data |= state.is_current_data(file) && !state.is_current_data(kept);
                 (file.version, file.payload) = (kept.version, kept.payload);
             }
         }
-        if task == **stable {
+        if task == **stable && has_new_data {
+            with_new_data.insert(service.id);
+        } else if task == **stable {
             spec.task = stable.clone();
         }
     }
+    with_new_data
 }

@@ -38,7 +38,9 @@ pub enum SyncAction {
     Rollback { to: String },
     /// Revert the manual changes to a stack.
     RevertDrift { stack: String },
-    /// Remove what a stack's release has left in place until the promotion of its canaries.
+    /// Return a stack whose deployment has failed to an earlier release.
+    Restore { stack: String, release: u64 },
+    /// Remove what a stack's release has left in place until its success.
     Prune { stack: String, release: u64 },
     /// Remove the sync.
     Remove { with_stacks: bool },
@@ -58,6 +60,7 @@ impl SyncAction {
             Self::Confirm => ("sync.confirm", String::new()),
             Self::Rollback { to } => ("sync.rollback", to.clone()),
             Self::RevertDrift { stack } => ("sync.revert-drift", format!("stack={stack}")),
+            Self::Restore { stack, release } => ("sync.rollback", format!("stack={stack} release={release}")),
             Self::Prune { stack, .. } => ("sync.prune", format!("stack={stack}")),
             Self::Remove { with_stacks } => ("sync.remove", format!("with-stacks={with_stacks}")),
         }
@@ -75,6 +78,7 @@ impl SyncAction {
             | Self::Confirm
             | Self::Rollback { .. }
             | Self::RevertDrift { .. }
+            | Self::Restore { .. }
             | Self::Prune { .. } => Action::WriteStack,
         };
         caller.require(action, namespace_of(name))?;
@@ -155,6 +159,12 @@ pub(super) fn change(state: &State, name: &str, action: &SyncAction, now: Timest
                 changes = set::synced::restore(state, release, now)?.0;
                 record.clear_drift();
             }
+        }
+        SyncAction::Restore { stack, release } if sync.stacks.contains_key(stack) => {
+            changes = set::synced::roll_back(state, set::find_release(state, stack, Some(*release))?, now)?.0;
+        }
+        SyncAction::Restore { stack, .. } => {
+            return Err(Rejection::NotFound(format!("sync {} has no stack {stack}", sync.name)));
         }
         SyncAction::Prune { stack, release } => {
             if let Some(release) = state.release(stack, *release).filter(|_| sync.stacks.contains_key(stack))

@@ -17,7 +17,7 @@ pub fn sync_rollback_targets<'a>(
     let mut stacks =
         Vec::from_iter(sync.stacks.iter().filter(|(_, it)| !it.paused && !it.applied_commit.is_empty()));
     if index.is_none() {
-        retain_last_changed(state, sync, &mut stacks);
+        retain_last_changed(state, sync, &mut stacks)?;
     }
     let mut targets = Vec::new();
     for (name, stack) in &stacks {
@@ -51,8 +51,13 @@ pub fn sync_rollback_targets<'a>(
 }
 
 /// Keeps the stacks that run the newest change. A repeated rollback stays with the stacks that are already held.
-fn retain_last_changed(state: &State, sync: &GitSync, stacks: &mut Vec<(&String, &SyncedStack)>) {
-    if stacks.iter().any(|(_, it)| it.state == SyncState::Held) {
+fn retain_last_changed(
+    state: &State,
+    sync: &GitSync,
+    stacks: &mut Vec<(&String, &SyncedStack)>,
+) -> Result<(), Rejection> {
+    let is_repeated = stacks.iter().any(|(_, it)| it.state == SyncState::Held);
+    if is_repeated {
         stacks.retain(|(_, it)| it.state == SyncState::Held);
     }
     let index_of =
@@ -61,6 +66,26 @@ fn retain_last_changed(state: &State, sync: &GitSync, stacks: &mut Vec<(&String,
     let read_at =
         sync.history.iter().rfind(|it| it.index < latest).map_or(latest.saturating_sub(1), |it| it.index);
     stacks.retain(|&(name, stack)| index_of(name, stack) > read_at);
+    if is_repeated {
+        return Ok(());
+    }
+    // Otherwise the user would think of a later commit, and an unrelated stack would go back.
+    for commit in sync.history.iter().rev().take_while(|it| it.index > read_at) {
+        let undeployed = sync.stacks.iter().find(|(name, it)| {
+            let is_undeployed = matches!(it.state, SyncState::Failed | SyncState::Waiting) && !it.paused;
+            is_undeployed && it.commit == commit.id && stacks.iter().all(|(other, _)| other != name)
+        });
+        let effect = match undeployed {
+            Some((name, _)) => format!("is not deployed to stack {name}, so there is nothing to undo"),
+            None if commit.removes_stacks => "removed a stack, which a rollback cannot bring back".into(),
+            None => continue,
+        };
+        return Err(Rejection::FailedPrecondition(format!(
+            "commit {} {effect}\nhelp: revert it in git, or choose a commit for the other stacks with --to",
+            short_commit(&commit.id)
+        )));
+    }
+    Ok(())
 }
 
 fn current_release<'a>(state: &'a State, name: &str, stack: &SyncedStack) -> Option<&'a Release> {
@@ -124,5 +149,5 @@ pub(super) fn roll_back(
         );
         stack.set_state(newest, SyncState::Held, message, now);
     }
-    admit_each(state, targets, now, |state, it| set::rollback(state, &it.set.owner, Some(it.number), now))
+    admit_each(state, targets, now, |state, it| set::synced::roll_back(state, it, now))
 }

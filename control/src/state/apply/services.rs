@@ -288,7 +288,8 @@ impl Transaction {
         object: Object,
         declaration: &Declaration,
     ) -> Result<(), StaleProposal> {
-        let declaration = Some(declaration.clone());
+        // Without an owner, the object leaves its stack.
+        let declaration = Some(declaration.clone()).filter(|it| *it != Declaration::default());
         match object {
             Object::Service(id) => {
                 let service = Service::clone(&*self.require_service(id)?);

@@ -1,7 +1,10 @@
 //! The effects of an update on a service's canary and stable revision.
 
 use super::Transaction;
-use crate::model::{Canary, CanaryConfig, CanaryPhase, Desired, Service, Task, UpdateState};
+use crate::ids::{ContentId, PayloadId};
+use crate::model::{
+    Canary, CanaryConfig, CanaryPhase, Desired, ReleaseOutcome, Service, Task, TaskSpec, UpdateState,
+};
 use crate::state::StaleProposal;
 use std::collections::BTreeSet;
 
@@ -31,6 +34,8 @@ impl Transaction {
 
     /// If a canary returns to its stable revision, rejects the versions of secrets and configs that it has tried. They
     /// would otherwise stay current, and reach the stable tasks with the next update that uses no canary.
+    ///
+    /// A manual update, such as a password rotation, is rejected only if the canary has tried nothing else.
     pub(super) fn reject_canary_data(&mut self, old: &Service, new: &Service) {
         let stable = old.active_canary().and(old.stable_revision());
         let Some(stable) = stable.filter(|it| it.spec.task == new.spec.task) else { return };
@@ -44,9 +49,17 @@ impl Transaction {
             if content.is_certificate() || !self.state.has_same_data(current.payload, tried.payload) {
                 continue;
             }
+            let is_only_change = has_only_new_data(&old.spec.task, &stable.spec.task, content.id);
+            let releases = content.declaration.iter().flat_map(|it| self.state.releases_of(&it.owner));
+            let unproven = releases.filter(|it| it.outcome != Some(ReleaseOutcome::Succeeded));
+            let declared = unproven.flat_map(|it| &it.set.contents);
+            let declared = declared.filter(|it| (it.kind, &it.name) == (content.kind, &content.name));
+            let declared = Vec::from_iter(declared.map(|it| it.payload));
             let newer = content.versions.values_mut().filter(|it| !it.rejected).skip(1).collect::<Vec<_>>();
             for version in newer.into_iter().rev() {
-                if version.created_at < since || self.state.has_same_data(version.payload, kept.payload) {
+                let is_same = |other: &PayloadId| self.state.has_same_data(version.payload, *other);
+                let is_manual = !declared.iter().any(is_same);
+                if version.created_at < since || is_same(&kept.payload) || is_manual && !is_only_change {
                     break;
                 }
                 version.rejected = true;
@@ -76,4 +89,15 @@ impl Transaction {
         discarded.retain(|task| !(is_promoted && returns) || served.contains(&task.slot));
         discarded.iter().try_for_each(|task| self.set_desired(task.id, Desired::Shutdown))
     }
+}
+
+/// Whether a canary differs from its stable revision only in the data of one secret or config.
+fn has_only_new_data(canary: &TaskSpec, stable: &TaskSpec, content: ContentId) -> bool {
+    let mut task = TaskSpec { force: stable.force, ..canary.clone() };
+    for (_, file) in task.containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {
+        if let Some(kept) = stable.counterpart_of(file).filter(|it| it.content == content) {
+            (file.version, file.payload) = (kept.version, kept.payload);
+        }
+    }
+    task == *stable
 }

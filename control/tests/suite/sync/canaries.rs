@@ -114,3 +114,14 @@ fn blue_green_follows_the_autoscaled_count() {
     assert_eq!(scale(ops.promote(), 4), 7, "a new slot needs no standby");
     assert_eq!(ops.roll_back().run(60).assert("held", "v1", "").world.running().len(), 4);
 }
+
+#[test]
+fn an_update_without_a_canary_does_not_ship_the_running_one() {
+    let mut ops = Ops::new(&shop("web=v1"));
+    let mut spec = ops.push(&shop("web=v2")).run(10).web().spec.clone();
+    spec.strategy.as_mut().unwrap().once.skips_canary = true;
+    std::sync::Arc::make_mut(&mut spec.task).force += 1;
+    let request =
+        Request::UpdateService { service: "shop_web".into(), version: None, spec, networks: Vec::new() };
+    assert!(ops.world.submit(&request).unwrap_err().to_string().contains("has a canary"));
+}

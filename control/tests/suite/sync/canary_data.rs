@@ -15,6 +15,15 @@ impl Ops {
         ops
     }
 
+    /// With a secret that a user has created.
+    fn with_own_key(is_declared: bool, services: &str) -> Self {
+        let mut ops = Self::empty();
+        let key = ops.key("a");
+        ops.submit(&Request::CreateContent(key.clone()));
+        ops.push(&canary_shop(services, |set| mount(set, is_declared.then_some(key)))).run(10);
+        ops
+    }
+
     fn key(&mut self, data: &str) -> ContentSpec {
         // A sync can only deploy data that it has uploaded itself.
         let request = Request::AddPayload(RedactedBytes(data.as_bytes().into()));
@@ -105,25 +114,115 @@ fn rejected_data_can_be_tried_again() {
 
 #[test]
 fn an_automatic_rollback_does_not_promote_manual_data() {
-    for (has_failed, services) in [(true, "web=broken"), (false, "web=broken"), (false, "web=v2 db=broken")] {
+    for (has_failed, services, data) in [
+        (true, "web=broken", "a: aa"),
+        (false, "web=broken", "b: aab"),
+        (false, "web=v2 db=broken", "b: aab"),
+    ] {
         let mut ops = Ops::with_key("web=v1");
         let stable = ops.world.running();
         ops.update_key("b");
         if has_failed {
             assert_eq!(ops.crash(true).run(30).data(), "a: aa");
         }
-        assert_eq!(ops.push_key(services, "a").assert("failed", "v1", "release 1 ").data(), "a: aa");
-        assert_eq!(ops.world.running(), stable);
+        assert_eq!(ops.push_key(services, "a").assert("failed", "v1", "release 1 ").data(), data);
+        assert!(stable.keys().all(|it| ops.world.running().contains_key(it)));
+    }
+}
+
+#[test]
+fn a_rotation_during_a_failing_canary_is_kept_and_gets_its_own_canary() {
+    for is_declared in [true, false] {
+        let mut ops = Ops::with_own_key(is_declared, "web=v1 db=v1");
+        let key = ops.key("a");
+        ops.push(&canary_shop("web=v2 db=v1", |set| mount(set, is_declared.then_some(key)))).run(10);
+        assert_eq!(
+            ops.update_key("b").crash(true).run(60).assert("failed", "v1", "release 1 ").data(),
+            "b: aabbb"
+        );
+        assert_eq!(ops.promote().run(60).data(), "b: bbbb");
+    }
+}
+
+#[test]
+fn stable_tasks_that_missed_a_rotation_are_reported_until_it_is_repeated() {
+    let is_reported = |ops: &Ops| {
+        collect_problems(&ops.world.state, ops.world.now)
+            .iter()
+            .any(|it| it.message.contains("still uses version 1"))
+    };
+    let mut ops = Ops::with_key("web=v1");
+    ops.push_key("web=v2", "a").act(SyncAction::Pause(None));
+    assert_eq!(ops.update_key("b").crash(true).run(30).data(), "b: aa");
+    assert!(is_reported(&ops));
+    assert_eq!(ops.update_key("b").promote().run(60).data(), "b: bb");
+    assert!(!is_reported(&ops));
+}
+
+#[test]
+fn a_rollback_keeps_the_rotation_of_an_external_secret() {
+    let mut ops = Ops::with_own_key(false, "web=v1 db=v1");
+    let running = ops.update_key("b").promote().run(60).world.running();
+    ops.push(&canary_shop("web=v1 db=v1 new=broken", |set| mount(set, None))).run(60);
+    assert_eq!(ops.assert("failed", "v1", "release 1 ").data(), "b: bbbb");
+    assert_eq!(ops.world.running(), running);
+}
+
+#[test]
+fn a_failed_commit_that_drops_a_secret_keeps_its_manual_value() {
+    let shop = |services: &str, key: Option<ContentSpec>| {
+        let mut set = set("shop", services);
+        if key.is_some() {
+            mount(&mut set, key);
+        }
+        for service in &mut set.services {
+            service.fields = rswarm_control::admission::field_names().map(str::to_owned).collect();
+            service.spec.endpoint.http.push("shop.test".parse().unwrap());
+        }
+        [StackSource::new("shop", set)]
+    };
+    // The second commit needs the route at once.
+    for services in ["web=broken", "renamed=broken"] {
+        let mut ops = Ops::empty();
+        let key = ops.key("placeholder");
+        ops.push(&shop("web=v1", Some(key))).run(10).update_key("b").push(&shop(services, None)).run(60);
+        assert_eq!(ops.assert("failed", "v1", "release 1 ").data(), "b: bb");
+        assert_eq!(
+            ops.push(&shop("web=v2", None)).run(60).assert("synced", "v2", "").world.state.contents().count(),
+            0
+        );
+    }
+}
+
+#[test]
+fn a_rollback_hands_back_what_the_failed_commit_adopted() {
+    for prune in [true, false] {
+        let mut ops = Ops::new(&[stack("shop", "web=v1")]);
+        let settings = Box::new(SyncSpec { prune, ..ops.sync().spec.clone() });
+        ops.act(SyncAction::Update { spec: settings, secrets: SyncSecrets::default() });
+        let (key, mut manual) = (ops.key("a"), set("shop", "db=v1"));
+        mount(&mut manual, None);
+        ops.submit(&Request::CreateContent(key));
+        ops.submit(&Request::CreateService { spec: manual.services.remove(0).spec, networks: Vec::new() })
+            .run(10);
+        let mut declared = set("shop", "db=broken");
+        mount(&mut declared, Some(ops.key("placeholder")));
+        declared.services.extend(set("shop", "web=v1").services);
+        ops.push(&[StackSource::new("shop", declared)]).run(60).assert("failed", "v1", "release 1 ");
+        // Reverting the commit prunes nothing either.
+        ops.push(&[stack("shop", "web=v2")]).run(60).assert("synced", "v2", "");
+        let db = ops.world.state.service_by_name("shop_db").unwrap();
+        assert_eq!(
+            (&*db.spec.task.containers[0].image, &db.declaration, &*ops.data()),
+            ("v1", &None, "a: aa")
+        );
     }
 }
 
 #[test]
 fn a_failed_canary_keeps_an_earlier_rotation() {
     for is_declared in [true, false] {
-        let mut ops = Ops::empty();
-        let key = ops.key("a");
-        ops.submit(&Request::CreateContent(key.clone()));
-        ops.push(&canary_shop("web=v1", |set| mount(set, is_declared.then_some(key)))).run(10);
+        let mut ops = Ops::with_own_key(is_declared, "web=v1");
         let stable = ops.update_key("b").promote().run(60).world.running();
         let key = ops.key("c");
         ops.push(&canary_shop("web=broken", |set| mount(set, is_declared.then_some(key)))).run(30);

@@ -175,3 +175,59 @@ fn replacing_a_stack_needs_no_confirmation_unless_it_swaps_volumes() {
         assert!(ops.world.state.service_by_name("news_web").is_some());
     }
 }
+
+fn names(ops: &Ops) -> String {
+    let mut names = Vec::from_iter(ops.world.state.services().map(|it| &*it.spec.name));
+    names.sort_unstable();
+    names.join(" ")
+}
+
+#[test]
+fn a_service_is_pruned_after_the_success_unless_a_new_one_needs_its_volume() {
+    let mut ops = Ops::new(&[stack("shop", "web=v1 cache=v1")]);
+    let cache = ops.world.state.service_by_name("shop_cache").unwrap().id;
+    assert!(ops.push(&[stack("shop", "web=broken")]).run(60).world.state.service(cache).is_some());
+    assert_eq!(names(ops.push(&[stack("shop", "web=v2")])), "shop_cache shop_web");
+    assert_eq!(names(ops.run(60)), "shop_web");
+
+    let mut ops = Ops::new(&[with_volume(stack("shop", "db=v1"), "data")]);
+    assert_eq!(names(ops.push(&[with_volume(stack("shop", "postgres=v1"), "data")])), "shop_postgres");
+}
+
+#[test]
+fn a_renamed_stack_stays_until_its_replacement_runs() {
+    let blocked = |blocker| StackSource { blocker: Some(blocker), ..stack("news", "web=v1") };
+    for news in [
+        blocked(Blocker::MissingImage("no image".into())),
+        StackSource { name: String::new(), set: None, ..blocked(Blocker::Invalid("bad YAML".into())) },
+        stack("news", "web=broken"),
+    ] {
+        let mut ops = Ops::new(&[stack("shop", "web=v1"), stack("blog", "web=v1")]);
+        ops.push(&[stack("shop", "web=v2"), stack("blog", "web=v1")]).run(60);
+        assert!(names(ops.push(&[stack("shop", "web=v2"), news]).run(120)).contains("blog_web"));
+        assert!(ops.sync().stacks["blog"].message.contains("once the new stack in news runs"));
+        let action = SyncAction::Rollback { to: String::new() };
+        assert!(ops.world.submit(&Request::ChangeSync { name: "ops".into(), action }).is_err());
+        ops.push(&[stack("shop", "web=v2"), stack("news", "web=v2")]).world.new_leader();
+        assert_eq!(names(ops.run(60).assert("synced", "v2", "")), "news_web shop_web");
+    }
+}
+
+#[test]
+fn a_renamed_stack_hands_over_its_routes_at_once() {
+    let routed = |name| {
+        let mut set = set(name, "web=v1");
+        set.services[0].spec.endpoint.http.push("shop.test".parse().unwrap());
+        [StackSource::new(name, set)]
+    };
+    assert_eq!(names(Ops::new(&routed("blog")).push(&routed("news"))), "news_web");
+}
+
+#[test]
+fn a_rollback_after_a_removal_leaves_other_stacks_alone() {
+    let mut ops = Ops::new(&[stack("shop", "web=v1"), stack("blog", "web=v1")]);
+    ops.push(&[stack("shop", "web=v2"), stack("blog", "web=v1")]).run(60).push(&[stack("shop", "web=v2")]);
+    let action = SyncAction::Rollback { to: String::new() };
+    let error = ops.world.submit(&Request::ChangeSync { name: "ops".into(), action }).unwrap_err();
+    assert!(error.to_string().contains("removed a stack"), "{error}");
+}

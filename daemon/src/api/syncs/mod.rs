@@ -60,8 +60,19 @@ impl pb::syncs_server::Syncs for Control {
 
     async fn update_sync(&self, request: Request<pb::PutSyncRequest>) -> Reply<pb::PutSyncResponse> {
         let id = request_id(&request)?;
-        let GitSync { name, spec, secrets, .. } = self.parse_sync(request.into_inner())?;
-        self.change_sync(id, &name, SyncAction::Update { spec: Box::new(spec), secrets }).await?;
+        let sync = self.parse_sync(request.into_inner())?;
+        let (name, state) = (sync.name.clone(), self.unrestricted_state()?);
+        let action = SyncAction::Update { spec: Box::new(sync.spec.clone()), secrets: sync.secrets.clone() };
+        // Nobody can read the stored token back, so it is only given up for one that works.
+        if sync.secrets.token.is_some()
+            && state.sync(&name).is_some_and(|it| it.secrets.token.is_some())
+            && !is_repeated(&state, id)
+        {
+            let operation = AdmissionRequest::ChangeSync { name: name.clone(), action: action.clone() };
+            admit_as(&state, self.caller(), None, &operation, state.cluster_time()).map_err(rejected)?;
+            self.check_access(&sync).await?;
+        }
+        self.change_sync(id, &name, action).await?;
         Ok(Response::new(pb::PutSyncResponse { webhook_path: webhooks::path(&name) }))
     }
 

@@ -68,6 +68,17 @@ impl SetChecks for Control {
 }
 
 impl Control {
+    /// Checks that the server accepts a sync's new settings.
+    pub(super) async fn check_access(&self, sync: &GitSync) -> Result<(), Status> {
+        let reader = Reader::new(&*self.member()?, self.cluster()?.unrestricted(), Arc::new(self.clone()));
+        reader.poll(sync).await.map(drop).map_err(|error| {
+            Status::failed_precondition(format!(
+                "the sync keeps its token and settings, because the new ones fail: {}",
+                error.message
+            ))
+        })
+    }
+
     /// Fetches the newest commit, and makes a dry run for each stack.
     pub(super) async fn plan_commit(&self, sync: &GitSync) -> Result<pb::SyncPlan, Status> {
         let (control, member) = (self.for_caller(Arc::new(caller(sync))), self.member()?);

@@ -45,6 +45,10 @@ pub(super) fn parse_policy(service: &Cursor<'_>, draft: &Draft) -> Option<Autosc
         from.reject("only replicated services can be autoscaled; remove this key");
     } else if draft.replicas.or(draft.scale) == Some(0) && policy.min > 0 {
         from.reject("the policy would override 0 replicas; remove this key to stop the service");
+    } else if policy.rps == 0
+        && from.get("cpu").is_some_and(|it| it.text().map(parse_cpu_target) == Some(Ok(0)))
+    {
+        from.reject("`cpu: 0` leaves no target; set `rps`");
     } else if let Err(why) = check_policy(&policy) {
         from.reject(why);
     }

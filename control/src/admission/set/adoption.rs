@@ -1,0 +1,151 @@
+//! A set adopts existing objects that belong to no stack. Its release records their earlier state, so that a rollback
+//! hands them back instead of removing them.
+
+use super::super::{Rejection, content, service};
+use super::{Done, OwnedObjects};
+use crate::model::{
+    BackupPolicy, Content, ContentSpec, CronJob, Declaration, DeclaredSet, Network, Release, STACK_LABEL,
+    Service, ServiceSpec,
+};
+use crate::state::{Change, Object, State};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// An adopted object that a rollback hands back.
+pub(super) enum Adopted {
+    /// A service with its earlier spec, unless that is no longer retained.
+    Service(Arc<Service>, Option<Box<ServiceSpec>>),
+    /// A secret or config with its earlier labels and data.
+    Content(Arc<Content>, ContentSpec),
+    Network(Arc<Network>),
+    CronJob(Arc<CronJob>),
+    Backup(Arc<BackupPolicy>),
+}
+
+/// The values of [`Release::adopted`] and [`Release::adopted_contents`] for a set that is applied to `before`.
+pub(super) fn record(before: &State, set: &DeclaredSet) -> (BTreeMap<String, u64>, Vec<ContentSpec>) {
+    let names = || set.services.iter().map(|it| &it.spec.name);
+    let services = names().filter_map(|it| before.service_by_name(it)).filter(|it| it.declaration.is_none());
+    let mut adopted =
+        BTreeMap::from_iter(services.map(|it| (format!("service {}", it.spec.name), it.revision)));
+    let networks = set.networks.iter().filter_map(|it| before.network_by_name(&it.name));
+    let networks = networks.filter(|it| it.declaration.is_none() && !it.is_default());
+    let cron_jobs = names().filter_map(|it| before.cron_job(it)).filter(|it| it.declaration.is_none());
+    let backups = set.backups.keys().filter_map(|it| before.backup_policy(it));
+    let contents = set.contents.iter().filter_map(|it| before.content_by_name(it.kind, &it.name));
+    let contents = Vec::from_iter(contents.filter(|it| it.declaration.is_none()).map(|it| ContentSpec {
+        kind: it.kind,
+        name: it.name.clone(),
+        labels: it.labels.clone(),
+        template: it.template,
+        payload: it.current_version().1.payload,
+    }));
+    let others = (networks.map(|it| format!("network {}", it.name)))
+        .chain(cron_jobs.map(|it| format!("cron job {}", it.name)))
+        .chain(backups.filter(|it| it.declaration.is_none()).map(|it| format!("backup policy {}", it.volume)))
+        .chain(contents.iter().map(|it| format!("{} {}", it.kind, it.name)));
+    adopted.extend(others.map(|it| (it, 0)));
+    (adopted, contents)
+}
+
+/// Takes the objects out of `removable` that `set` omits, and that a release after number `to` has adopted.
+pub(super) fn take(state: &State, set: &DeclaredSet, to: u64, removable: &mut OwnedObjects) -> Vec<Adopted> {
+    let later = Vec::from_iter(state.releases_of(&set.owner).into_iter().filter(|it| it.number > to));
+    let adoption = |kind: &str, name: &str| {
+        let object = format!("{kind} {name}");
+        let is_created = |it: &Release| it.changes.get(&object).is_some_and(|it| it == Done::Created.word());
+        let release = later.iter().rfind(|it| it.adopted.contains_key(&object) || is_created(it))?;
+        Some((*release, *release.adopted.get(&object)?))
+    };
+    let is_declared = |name: &str| set.services.iter().any(|it| it.spec.name == name);
+    let (mut adopted, mut unrestored) = (Vec::new(), BTreeSet::new());
+    for content in &removable.contents {
+        let is_same = |it: &&ContentSpec| (it.kind, &it.name) == (content.kind, &content.name);
+        if let Some((release, _)) = adoption(content.kind.word(), &content.name)
+            && let Some(earlier) = release.adopted_contents.iter().find(is_same)
+            && !set.contents.iter().any(|it| is_same(&it))
+        {
+            // A manual update since the adoption is newer than both values.
+            let current = content.current_version().1.payload;
+            let mut deployed = later.iter().flat_map(|it| &it.set.contents).filter(is_same);
+            let is_deployed = deployed.any(|it| state.has_same_data(it.payload, current));
+            let payload = if is_deployed { earlier.payload } else { current };
+            adopted.push(Adopted::Content(content.clone(), ContentSpec { payload, ..earlier.clone() }));
+        }
+    }
+    for service in removable.services.iter().filter(|it| !is_declared(&it.spec.name)) {
+        if let Some((_, revision)) = adoption("service", &service.spec.name) {
+            let earlier = service.earlier_revision(revision).map(|it| Box::new(it.spec.clone()));
+            unrestored.extend(earlier.is_none().then(|| service.spec.name.clone()));
+            adopted.push(Adopted::Service(service.clone(), earlier));
+        }
+    }
+    for cron in &removable.cron_jobs {
+        if !is_declared(&cron.name) && adoption("cron job", &cron.name).is_some() {
+            unrestored.insert(cron.name.clone());
+            adopted.push(Adopted::CronJob(cron.clone()));
+        }
+    }
+    let networks = removable.networks.extract_if(.., |network| {
+        set.networks.iter().all(|it| it.name != network.name) && adoption("network", &network.name).is_some()
+    });
+    adopted.extend(networks.map(Adopted::Network));
+    for policy in &removable.backups {
+        if !set.backups.contains_key(&policy.volume) && adoption("backup policy", &policy.volume).is_some() {
+            adopted.push(Adopted::Backup(policy.clone()));
+        }
+    }
+    *removable = std::mem::take(removable).without_services(&unrestored);
+    for object in &adopted {
+        match object {
+            Adopted::Service(service, _) => removable.services.retain(|it| it.id != service.id),
+            Adopted::Content(content, _) => removable.contents.retain(|it| it.id != content.id),
+            Adopted::Backup(policy) => {
+                removable.backups.retain(|it| it.volume != policy.volume);
+                removable.contents.retain(|it| it.name != policy.spec.credentials);
+            }
+            Adopted::Network(_) | Adopted::CronJob(_) => {}
+        }
+    }
+    adopted
+}
+
+impl Adopted {
+    /// The changes that restore the object and take it out of its stack.
+    pub(super) fn plan_changes(&self, state: &State) -> Result<Vec<Change>, Rejection> {
+        let (mut changes, object) = match self {
+            Self::Service(service, earlier) => {
+                let Some(service) = state.service(service.id) else { return Ok(Vec::new()) };
+                let mut spec = earlier.as_deref().unwrap_or(&service.spec).clone();
+                if earlier.is_none() {
+                    spec.labels.remove(STACK_LABEL);
+                }
+                (service::update_spec(state, service, spec)?.0, Object::Service(service.id))
+            }
+            Self::Content(content, ContentSpec { kind, labels, payload, .. }) => {
+                let id = content.id.to_string();
+                let (changes, _) = content::update(state, *kind, &id, None, Some(labels), Some(*payload))?;
+                (changes, Object::Content(content.id))
+            }
+            Self::Network(network) => {
+                let mut labels = network.labels.clone();
+                labels.remove(STACK_LABEL);
+                (vec![Change::LabelNetwork { network: network.id, labels }], Object::Network(network.id))
+            }
+            Self::CronJob(cron) => {
+                let Some(cron) = state.cron_job(&cron.name) else { return Ok(Vec::new()) };
+                let (spec, mut job) = (Box::new(cron.spec.clone()), Box::new(cron.job.clone()));
+                job.labels.remove(STACK_LABEL);
+                return Ok(vec![Change::PutCronJob { version: cron.version, spec, job, declaration: None }]);
+            }
+            Self::Backup(policy) => {
+                let (volume, version) = (policy.volume.clone(), policy.version);
+                let policy =
+                    Some(Box::new(BackupPolicy { declaration: None, ..BackupPolicy::clone(policy) }));
+                return Ok(vec![Change::SetBackupPolicy { volume, version, policy }]);
+            }
+        };
+        changes.push(Change::Declare { object, declaration: Declaration::default() });
+        Ok(changes)
+    }
+}

@@ -1,0 +1,117 @@
+//! Decides whether a user must confirm a commit.
+
+use super::pruning::{missing_stacks, removed_stacks};
+use super::{Commit, StackSource, conflicting_claim, needs_stack, sanitize};
+use crate::admission::{OwnedObjects, objects_by_owner};
+use crate::model::{DeclaredSet, GitSync, Mount, Service, local_name, short_commit};
+use crate::state::State;
+use crate::volume_use::has_anonymous;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A commit may always remove this many objects.
+const UNCONFIRMED_MAX: usize = 2;
+
+/// The kinds and names of objects.
+type Objects<'a> = BTreeSet<(&'static str, &'a str)>;
+
+/// Why a commit needs confirmation, if it does.
+pub fn confirmation(state: &State, sync: &GitSync, commit: &Commit) -> Option<String> {
+    if sync.confirmed_commit == commit.id {
+        return None;
+    }
+    let owned = objects_by_owner(state);
+    let downgrade = commit
+        .is_downgrade
+        .then(|| format!("goes back to tag {}, because {} was deleted", commit.tag, sync.tag));
+    let removal = describe_rename(state, &owned, sync, commit)
+        .or_else(|| describe_removals(state, &owned, sync, commit));
+    let effects = Vec::from_iter(downgrade.into_iter().chain(removal)).join(", and ");
+    (!effects.is_empty()).then(|| sanitize(&format!("commit {} {effects}", short_commit(&commit.id))))
+}
+
+/// A stack with data counts as renamed if it disappears while a new one resembles it, or cannot be read.
+fn describe_rename(
+    state: &State,
+    owned: &BTreeMap<String, OwnedObjects>,
+    sync: &GitSync,
+    commit: &Commit,
+) -> Option<String> {
+    let is_new = |source: &&StackSource| !owned.contains_key(source.name_in(sync));
+    let is_known = |path: &String| {
+        sync.rejected.contains_key(path)
+            || sync.stacks.values().any(|it| it.path == *path && it.applied_commit.is_empty())
+    };
+    missing_stacks(sync, commit).into_iter().find_map(|old| {
+        let objects = owned.get(old)?;
+        let specs = || objects.services.iter().map(|it| &it.spec).chain(objects.cron_jobs.iter().map(|it| &it.job));
+        let names: BTreeSet<&str> = specs().map(|it| it.name.strip_prefix(old).unwrap_or(&it.name)).collect();
+        let volumes: BTreeSet<&str> = specs().flat_map(|it| it.task.mounts()).filter_map(volume_name).collect();
+        let is_anonymous = |service: &Service| state.tasks_of(service.id).any(|task| has_anonymous(state, task));
+        let has_unnamed = objects.services.iter().any(|it| is_anonymous(it));
+        let new = commit.stacks.iter().filter(is_new).find(|source| match &source.set {
+            Some(set) => {
+                let specs = || set.services.iter().map(|it| &it.spec);
+                let mounted: BTreeSet<&str> = specs().flat_map(|it| it.task.mounts()).filter_map(volume_name).collect();
+                let replaces_volume = !volumes.is_subset(&mounted) && !mounted.is_subset(&volumes);
+                (replaces_volume || has_unnamed) && specs().any(|it| names.contains(it.name.strip_prefix(&set.owner).unwrap_or(&it.name)))
+            }
+            None => source.blocker.is_some() && !is_known(&source.path) && (has_unnamed || !volumes.is_empty()),
+        })?;
+        Some(format!(
+            "replaces stack {old} with the one in {}, which starts with empty volumes; to keep them, set `name: {}` in its Compose file",
+            new.path,
+            local_name(old)
+        ))
+    })
+}
+
+fn volume_name(mount: &Mount) -> Option<&str> {
+    let Mount::Volume { source, .. } = mount else { return None };
+    Some(source.as_str()).filter(|name| !name.is_empty())
+}
+
+fn describe_removals(
+    state: &State,
+    owned: &BTreeMap<String, OwnedObjects>,
+    sync: &GitSync,
+    commit: &Commit,
+) -> Option<String> {
+    let objects_of = |stack: &str| owned.get(stack).map(existing).unwrap_or_default();
+    let mut all: Objects = sync.stacks.keys().flat_map(|stack| objects_of(stack)).collect();
+    let mut removed: Objects = removed_stacks(state, sync, commit).into_iter().flat_map(objects_of).collect();
+    for source in
+        commit.stacks.iter().filter(|it| conflicting_claim(state, sync, &it.name, &it.path).is_none())
+    {
+        let objects = objects_of(&source.name);
+        if let Some(set) =
+            source.set.as_ref().filter(|_| sync.spec.prune && needs_stack(sync, &source.name, &commit.id))
+        {
+            removed.extend(&objects - &declared(set));
+        }
+        all.extend(objects);
+    }
+    (removed.len() > UNCONFIRMED_MAX && removed.len() * 2 > all.len()).then(|| {
+        let names: Vec<_> = removed.iter().map(|(kind, name)| format!("{kind} {name}")).collect();
+        format!("removes {} of {} objects: {}", removed.len(), all.len(), names.join(", "))
+    })
+}
+
+/// The objects that can be pruned. Cron jobs count as services, as in Compose files.
+fn existing(owned: &OwnedObjects) -> Objects<'_> {
+    let all = (owned.services.iter().map(|it| ("service", &it.spec.name, &it.declaration)))
+        .chain(owned.cron_jobs.iter().map(|it| ("service", &it.name, &it.declaration)))
+        .chain(owned.networks.iter().map(|it| ("network", &it.name, &it.declaration)))
+        .chain(owned.contents.iter().map(|it| (it.kind.word(), &it.name, &it.declaration)))
+        .chain(owned.backups.iter().map(|it| ("backup policy", &it.volume, &it.declaration)));
+    all.filter(|(.., declaration)| declaration.is_some())
+        .map(|(kind, name, _)| (kind, name.as_str()))
+        .collect()
+}
+
+fn declared(set: &DeclaredSet) -> Objects<'_> {
+    let all = (set.services.iter().map(|it| &it.spec.name).chain(&set.keep).map(|name| ("service", name)))
+        .chain(set.networks.iter().map(|it| ("network", &it.name)))
+        .chain(set.contents.iter().map(|it| (it.kind.word(), &it.name)))
+        .chain(set.backups.keys().map(|volume| ("backup policy", volume)));
+    all.map(|(kind, name)| (kind, name.as_str())).collect()
+}
