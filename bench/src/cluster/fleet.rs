@@ -19,6 +19,7 @@ use rswarm_proto::convert;
 use rswarm_proto::v1 as pb;
 use rswarm_raft::ClusterEpoch;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -44,9 +45,9 @@ pub struct Fleet {
     runtime: Mutex<Option<Runtime>>,
 }
 
-/// Services whose tasks are all expected to be delivered to their nodes.
+/// Services whose tasks are all expected to be delivered to their nodes, and the number of prepared tasks.
 #[derive(Default)]
-struct Expectations(Mutex<BTreeMap<String, ExpectedService>>);
+struct Expectations(Mutex<BTreeMap<String, ExpectedService>>, AtomicU64);
 
 struct ExpectedService {
     count: usize,
@@ -92,6 +93,11 @@ impl Fleet {
         let mut expected = self.expected.0.lock().unwrap_or_else(PoisonError::into_inner);
         expected.insert(service.to_owned(), service_entry);
         report
+    }
+
+    /// The number of tasks that the nodes have prepared since the last call.
+    pub fn take_task_count(&self) -> u64 {
+        self.expected.1.swap(0, Ordering::Relaxed)
     }
 
     /// Closes all sessions.
@@ -252,7 +258,10 @@ impl Agent {
             for effect in effects.drain(..) {
                 match effect.action {
                     Action::Report(report) => self.outbox.put(report.task, (&report).into()),
-                    Action::Prepare(task) => observations.push_back((task.id, Observation::Prepared)),
+                    Action::Prepare(task) => {
+                        self.expected.1.fetch_add(1, Ordering::Relaxed);
+                        observations.push_back((task.id, Observation::Prepared));
+                    }
                     Action::Start(task) => observations.push_back((task, Observation::Running { pid: PID })),
                     Action::Stop { task, .. } | Action::Evict { task, .. } => {
                         observations.push_back((

@@ -6,6 +6,7 @@
 //! start is ready at once.
 
 mod fleet;
+mod stability;
 
 use super::figure::Stat::{Max, Median, P99};
 use super::figure::{Figure, Samples, figures};
@@ -13,8 +14,10 @@ use super::{log_progress, service, testbed::Testbed};
 use anyhow::{Context, Result, ensure};
 pub(crate) use fleet::Fleet;
 use rswarm_chaos::process;
+use rswarm_control::NetworkId;
 use rswarm_control::model::ServiceSpec;
 use rswarm_proto::v1 as pb;
+use stability::Stability;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,6 +33,11 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 /// How often the running tasks are counted.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// More tasks than this get a larger network than the default one, with this prefix.
+const LARGE_NETWORK: (u32, u32) = (50_000, 14);
+/// How long idle managers get to return memory.
+const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(45);
 
 /// The size of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,14 +65,22 @@ pub async fn run(testbed: &Testbed, size: Size, trials: usize) -> Result<Vec<Fig
     ));
 
     let (mut took, mut probes) = (Samples::default(), Samples::default());
-    let (mut memory, mut memory_after) = (Samples::default(), Samples::default());
+    let [mut memory, mut memory_after, mut removals, mut manager_cpu]: [Samples; 4] = Default::default();
+    let network = create_network(testbed, size.tasks).await?;
+    let (before, mut replaced) = (Stability::read(testbed).await?, 0);
+    let base_mb = resident_mb(testbed)?;
     for number in 1..=trials {
         cpu = CpuSnapshot::take(testbed)?;
         for name in testbed.managers() {
             process::forget_peak(testbed.daemon_pid(name)?)?;
         }
-        let trial = trial(testbed, &fleet, size.tasks, number, &mut cpu, &mut memory).await;
-        let (seconds, latencies) = trial.with_context(|| format!("trial {number}"))?;
+        let trial = trial(testbed, &fleet, (size.tasks, network), number, &mut cpu, &mut memory).await;
+        let ([seconds, removal], latencies) = trial.with_context(|| format!("trial {number}"))?;
+        log_progress(&format!("removed after another {removal:.1} s; {}", cpu.format_usage(testbed)?));
+        removals.push(removal);
+        manager_cpu.push(cpu.manager_seconds(testbed)?);
+        let expected = u64::from(size.tasks) + u64::from(PROBE_REPLICAS) * latencies.count() as u64;
+        replaced += fleet.take_task_count().saturating_sub(expected);
         record_peak_memory(testbed, &mut memory_after)?;
         let [median, slowest] = [50, 100].map(|percent| latencies.percentile(percent).unwrap_or_default());
         log_progress(&format!(
@@ -76,9 +92,16 @@ pub async fn run(testbed: &Testbed, size: Size, trials: usize) -> Result<Vec<Fig
         took.push(seconds);
         latencies.iter().for_each(|latency| probes.push(latency));
     }
+    tokio::time::sleep(MEMORY_RELEASE_DELAY).await;
+    let [elections, suspected, sessions] = Stability::read(testbed).await?.since(&before);
+    let retained_mb = resident_mb(testbed)? - base_mb;
     fleet.stop().await;
 
-    let joining = [joined].into_iter().collect();
+    let one = |value: f64| Samples::from_iter([value]);
+    let per_task = one((memory.percentile(100).unwrap_or_default() - base_mb) * 1e3 / f64::from(size.tasks));
+    let [elections, suspected, sessions, replaced] =
+        [elections, suspected, sessions, replaced].map(|it| one(it as f64));
+    let (joining, retained) = (one(joined), one(retained_mb));
     Ok(figures([
         ("cluster.join_s", "time to join all nodes, 32 at a time", Median, &joining, "s", ""),
         ("cluster.tasks_running_s", "all tasks created to all running", Median, &took, "s", "<=10"),
@@ -106,20 +129,92 @@ pub async fn run(testbed: &Testbed, size: Size, trials: usize) -> Result<Vec<Fig
             "MB",
             "",
         ),
+        (
+            "cluster.manager_task_kb",
+            "growth of that peak for each task, until all are running",
+            Max,
+            &per_task,
+            "kB",
+            "<=4",
+        ),
+        (
+            "cluster.manager_retained_mb",
+            "growth of manager memory, 45 s after the last removal",
+            Max,
+            &retained,
+            "MB",
+            "",
+        ),
+        ("cluster.tasks_removed_s", "all services removed to all tasks gone", Median, &removals, "s", ""),
+        (
+            "cluster.manager_cpu_s",
+            "CPU time of all managers to start and remove the tasks",
+            Median,
+            &manager_cpu,
+            "s",
+            "",
+        ),
+        ("cluster.elections", "elections during all trials", Max, &elections, "elections", "<=0"),
+        (
+            "cluster.nodes_suspected",
+            "nodes that were suspect or down at some time",
+            Max,
+            &suspected,
+            "nodes",
+            "",
+        ),
+        (
+            "cluster.tasks_replaced",
+            "tasks that were replaced because their node was marked down",
+            Max,
+            &replaced,
+            "tasks",
+            "<=0",
+        ),
+        (
+            "cluster.sessions_reopened",
+            "sessions that nodes had to open again",
+            Max,
+            &sessions,
+            "sessions",
+            "",
+        ),
     ]))
 }
 
-/// Starts the tasks, waits until they run, and removes them. Returns the seconds that they took, and the
+/// A network for the tasks, if the default one is too small.
+async fn create_network(testbed: &Testbed, tasks: u32) -> Result<Option<NetworkId>> {
+    if tasks <= LARGE_NETWORK.0 {
+        return Ok(None);
+    }
+    let request =
+        pb::CreateNetworkRequest { name: "large".into(), prefix: LARGE_NETWORK.1, ..Default::default() };
+    let created = testbed.client(&testbed.managers()[0]).await?.control.create_network(request).await;
+    Ok(Some(
+        created.context("cannot create a network")?.into_inner().id.parse().context("invalid network ID")?,
+    ))
+}
+
+/// The memory of the largest manager.
+fn resident_mb(testbed: &Testbed) -> Result<f64> {
+    let mut managers = testbed.managers().iter();
+    managers.try_fold(0.0, |max: f64, name| {
+        Ok(max.max(process::usage(testbed.daemon_pid(name)?)?.rss_bytes as f64 / 1e6))
+    })
+}
+
+/// Starts the tasks, waits until they run, and removes them. Returns the seconds that both took, and the
 /// milliseconds that each service took that was created meanwhile.
 async fn trial(
     testbed: &Testbed,
     fleet: &Arc<Fleet>,
-    tasks: u32,
+    (tasks, network): (u32, Option<NetworkId>),
     number: usize,
     cpu: &mut CpuSnapshot,
     memory: &mut Samples,
-) -> Result<(f64, Samples)> {
-    let specs = services(&format!("load-{number}"), tasks);
+) -> Result<([f64; 2], Samples)> {
+    let mut specs = services(&format!("load-{number}"), tasks);
+    specs.iter_mut().for_each(|spec| Arc::make_mut(&mut spec.task).networks.extend(network));
     let entry_node = &testbed.managers()[0];
     let (stop, stopped) = oneshot::channel();
     let started_at = Instant::now();
@@ -135,9 +230,9 @@ async fn trial(
     log_progress(&cpu.format_usage(testbed)?);
     record_peak_memory(testbed, memory)?;
     // Each trial begins with the same number of services.
-    let names = specs.iter().map(|spec| &spec.name).chain(&probed);
+    let (names, removed_at) = (specs.iter().map(|spec| &spec.name).chain(&probed), Instant::now());
     futures_util::future::try_join_all(names.map(|name| testbed.remove(entry_node, name))).await?;
-    Ok((seconds, latencies))
+    Ok(([seconds, removed_at.elapsed().as_secs_f64()], latencies))
 }
 
 /// Builds service specs with `tasks` replicas in total.
@@ -245,6 +340,13 @@ impl CpuSnapshot {
         let own_pid = i32::try_from(std::process::id()).context("the process ID is out of range")?;
         ticks.insert("all other nodes".to_owned(), process::usage(own_pid)?.ticks);
         Ok(Self { ticks })
+    }
+
+    /// The CPU time of all managers since this snapshot.
+    fn manager_seconds(&self, testbed: &Testbed) -> Result<f64> {
+        let now = Self::take(testbed)?;
+        let ticks: u64 = testbed.managers().iter().map(|name| now.ticks[name] - self.ticks[name]).sum();
+        Ok(ticks as f64 / process::TICKS_PER_SECOND)
     }
 
     /// Formats each manager's CPU time since this snapshot, and its memory usage.
