@@ -255,6 +255,27 @@ mod tests {
     }
 
     #[test]
+    fn a_new_leader_completes_a_large_plan_after_any_of_its_entries() {
+        for committed in [1, 2] {
+            let mut testbed = Testbed::new();
+            let lost = testbed.node("w1", 64 << 10);
+            let web = testbed.service(spec("web", 3_000));
+            testbed.settle();
+            let other = testbed.node("w2", 64 << 10);
+            let since = testbed.now;
+            testbed.alter(lost, |node| {
+                (node.status, node.status_since) = (crate::model::NodeStatus::Down, since)
+            });
+            testbed.heartbeats.remove_node(lost);
+            let entries = tick(&testbed.state, &testbed.heartbeats, testbed.now).into_entries();
+            assert!(entries.len() > 2 && entries.iter().all(|it| it.len() <= 4_000));
+            entries.into_iter().take(committed).for_each(|it| drop(testbed.commit(it).expect("it applies")));
+            while !testbed.tick().changes.is_empty() {}
+            assert_eq!(testbed.tasks(web).iter().filter(|it| it.node == Some(other)).count(), 3_000);
+        }
+    }
+
+    #[test]
     fn the_pass_budget_does_not_change_placements() {
         let placed = |compute_time: Duration| {
             let mut testbed = Testbed::new();

@@ -4,6 +4,7 @@
 //! status does.
 
 mod clocks;
+mod congestion;
 
 pub use clocks::LeaderClock;
 
@@ -13,12 +14,17 @@ use crate::plan::{PlanBuilder, ReachableNodes, WaitReason, WaitSubject};
 use crate::state::{Change, State};
 use crate::time::{Timestamp, WallTime};
 use clocks::ManagerClocks;
+use congestion::Congestion;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval of a node's heartbeats.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// The longest interval, for the largest clusters.
+pub const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// The rate of all nodes' heartbeats above which the interval grows.
+const HEARTBEATS_PER_SECOND_MAX: u32 = 2_000;
 /// Time without a heartbeat after which a node is suspect and gets no new connections.
 pub const SUSPECT_AFTER: Duration = Duration::from_millis(1_000);
 /// Time without a heartbeat after which a node is down. With the start of a replacement, failover takes three seconds.
@@ -61,6 +67,7 @@ pub struct Heartbeats {
     leader_node: Option<NodeId>,
     nodes: BTreeMap<NodeId, LastHeartbeat>,
     clocks: ManagerClocks,
+    congestion: Congestion,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -101,8 +108,19 @@ impl Heartbeats {
         ReachableNodes::Without(unconfirmed.into_iter().map(|node| node.id).collect())
     }
 
+    /// The interval at which nodes should send heartbeats.
+    pub fn interval(&self) -> Duration {
+        let nodes = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
+        let interval = (Duration::from_secs(1) / HEARTBEATS_PER_SECOND_MAX).saturating_mul(nodes);
+        // In steps, because each change restarts every node's timer.
+        (HEARTBEAT_INTERVAL * interval.as_millis().div_ceil(HEARTBEAT_INTERVAL.as_millis()) as u32)
+            .clamp(HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_MAX)
+    }
+
     /// Records a heartbeat of a node.
     pub fn record_heartbeat(&mut self, node: NodeId, at: Timestamp) {
+        let late = (self.nodes.len() >= congestion::NODES_MIN)
+            .then(|| self.interval() + HEARTBEAT_INTERVAL * 2..DOWN_MAX);
         let beat = self.nodes.entry(node).or_insert(LastHeartbeat { at, longest_gap: HEARTBEAT_INTERVAL });
         let pause = at.since(beat.at.max(self.tracking_since));
         // A gap this long was an outage, and does not reflect the node's normal jitter.
@@ -110,6 +128,7 @@ impl Heartbeats {
             beat.longest_gap = pause.max(beat.longest_gap.mul_f32(0.9)).max(HEARTBEAT_INTERVAL);
         }
         beat.at = if beat.at.is_ahead_of(at) { at } else { beat.at.max(at) };
+        self.congestion.record(at, late.is_some_and(|it| it.contains(&pause)).then_some(pause));
     }
 
     /// Records the wall clock in a manager's heartbeat. Returns whether there was no recent reading of it, in which
@@ -149,6 +168,13 @@ impl Heartbeats {
         self.clocks.readings.remove(&node);
     }
 
+    /// Forgets the nodes that are no longer members, which would count toward the [interval](Self::interval).
+    pub fn retain_members(&mut self, state: &State) {
+        if self.nodes.len() > state.node_map().len() {
+            self.nodes.retain(|node, _| state.node(*node).is_some());
+        }
+    }
+
     /// When this leader last received a heartbeat from a node.
     pub fn last_heartbeat_at(&self, node: NodeId) -> Option<Timestamp> {
         self.nodes.get(&node).map(|beat| beat.at)
@@ -176,16 +202,14 @@ impl Heartbeats {
     }
 
     /// The heartbeat timeouts after which a node is suspect and down. A node that is often late,
-    /// because its machine is slow or loaded, gets more time.
+    /// because its machine is slow or loaded, gets more time. So do all nodes while many are late.
     pub fn timeouts(&self, node: NodeId) -> (Duration, Duration) {
-        match self.nodes.get(&node) {
-            Some(beat) => (
-                (beat.longest_gap * 5 / 2).clamp(SUSPECT_AFTER, SUSPECT_MAX),
-                (beat.longest_gap * 5).clamp(DOWN_AFTER, DOWN_MAX),
-            ),
-            // After a leader change, nodes need a moment to open a session with the new leader.
-            None => (SUSPECT_AFTER * 2, DOWN_AFTER),
-        }
+        let beat = self.nodes.get(&node);
+        let gap =
+            beat.map_or(Duration::ZERO, |it| it.longest_gap).max(self.interval()).max(self.congestion.gap());
+        // After a leader change, nodes need a moment to open a session with the new leader.
+        let suspect_min = if beat.is_some() { SUSPECT_AFTER } else { SUSPECT_AFTER * 2 };
+        ((gap * 5 / 2).clamp(suspect_min, SUSPECT_MAX), (gap * 5).clamp(DOWN_AFTER, DOWN_MAX))
     }
 }
 
@@ -378,6 +402,30 @@ mod tests {
         );
         beats(&mut heartbeats, NodeId(1), at, &[250; 20]);
         assert_eq!(heartbeats.timeouts(NodeId(1)), (SUSPECT_AFTER, DOWN_AFTER));
+    }
+
+    #[test]
+    fn all_nodes_get_more_time_while_many_are_late_but_not_while_many_are_silent() {
+        let (mut heartbeats, punctual) = (Heartbeats::new(Timestamp(0)), NodeId(0));
+        (0..200).for_each(|node| heartbeats.record_heartbeat(NodeId(node), Timestamp(0)));
+        beats(&mut heartbeats, punctual, 0, &[250; 8]);
+        assert_eq!(heartbeats.timeouts(punctual), (SUSPECT_AFTER, DOWN_AFTER));
+        (1..20).for_each(|node| heartbeats.record_heartbeat(NodeId(node), Timestamp(2_000)));
+        assert_eq!(heartbeats.timeouts(punctual), (SUSPECT_MAX, Duration::from_secs(10)));
+        beats(&mut heartbeats, punctual, 2_000, &[250; 41]);
+        assert_eq!(heartbeats.timeouts(punctual), (SUSPECT_AFTER, DOWN_AFTER));
+    }
+
+    #[test]
+    fn the_interval_and_the_timeouts_grow_with_the_cluster() {
+        for (nodes, interval_ms, down_ms) in [(500, 250, 2_500), (1_000, 500, 2_500), (3_000, 1_000, 5_000)] {
+            let mut heartbeats = Heartbeats::new(Timestamp(0));
+            (0..nodes).for_each(|node| heartbeats.record_heartbeat(NodeId(node), Timestamp(0)));
+            assert_eq!(
+                (heartbeats.interval().as_millis(), heartbeats.timeouts(NodeId(0)).1.as_millis()),
+                (interval_ms, down_ms)
+            );
+        }
     }
 
     #[test]

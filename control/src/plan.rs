@@ -18,6 +18,41 @@ pub struct Plan {
     pub wake_at: Option<Timestamp>,
 }
 
+impl Plan {
+    /// The number of changes above which a plan is split.
+    const ENTRY_CHANGES_MAX: usize = 4_000;
+
+    /// Splits the changes into log entries, which must be committed in order. After the loss of many nodes, a single
+    /// entry would exceed the log's limit in every pass. Only changes to tasks are separated, since the next pass
+    /// completes whatever a prefix of them has begun.
+    pub fn into_entries(self) -> Vec<Vec<Change>> {
+        let is_of_task = |change: &Change| {
+            use Change::{Allocate, Assign, CreateTask, EndTask, Note, RemoveTask, SetDesired};
+            matches!(
+                change,
+                CreateTask(_)
+                    | Allocate { .. }
+                    | Assign { .. }
+                    | Note { .. }
+                    | SetDesired { .. }
+                    | EndTask { .. }
+                    | RemoveTask { .. }
+            )
+        };
+        let mut entries: Vec<Vec<Change>> = Vec::new();
+        for change in self.changes {
+            let is_full = |entry: &[Change]| {
+                entry.len() >= Self::ENTRY_CHANGES_MAX && entry.last().is_some_and(is_of_task)
+            };
+            match entries.last_mut() {
+                Some(entry) if !(is_full(entry) && is_of_task(&change)) => entry.push(change),
+                _ => entries.push(vec![change]),
+            }
+        }
+        entries
+    }
+}
+
 /// A plan under construction: the changes so far, and the state that they lead to.
 ///
 /// Changes are applied by the same function that applies Raft log entries. Later steps therefore see the changes of
@@ -33,6 +68,7 @@ pub(crate) struct PlanBuilder {
     transaction: Transaction,
     plan: Plan,
     waits: Vec<RecordedWait>,
+    known_waits: BTreeSet<RecordedWait>,
 }
 
 impl PlanBuilder {
@@ -45,6 +81,7 @@ impl PlanBuilder {
             transaction: Transaction::new(state.clone(), state.applied_index() + 1, now),
             plan: Plan::default(),
             waits: Vec::new(),
+            known_waits: BTreeSet::new(),
         }
     }
 
@@ -97,7 +134,7 @@ impl PlanBuilder {
     pub(crate) fn defer_until(&mut self, subject: WaitSubject, until: Timestamp, why: WaitReason) {
         self.wake_at(until);
         let hold = RecordedWait { subject, until: Some(until), reason: why };
-        if !self.waits.contains(&hold) {
+        if self.known_waits.insert(hold) {
             self.waits.push(hold);
         }
     }
@@ -105,7 +142,7 @@ impl PlanBuilder {
     /// Records an object that waits for something other than time.
     pub(crate) fn record_wait(&mut self, subject: WaitSubject, why: WaitReason) {
         let hold = RecordedWait { subject, until: None, reason: why };
-        if !self.waits.contains(&hold) {
+        if self.known_waits.insert(hold) {
             self.waits.push(hold);
         }
     }
@@ -196,7 +233,7 @@ impl fmt::Debug for Caches {
 }
 
 /// A decision to wait, with its reason, which [`explain`](crate::explain) shows to users.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RecordedWait {
     pub(crate) subject: WaitSubject,
     /// The latest time at which the decision is reevaluated.
@@ -205,7 +242,7 @@ pub(crate) struct RecordedWait {
 }
 
 /// The object that waits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WaitSubject {
     Node(NodeId),
     Service(ServiceId),
@@ -213,7 +250,7 @@ pub(crate) enum WaitSubject {
 }
 
 /// The reason for waiting.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WaitReason {
     /// The delay before another attempt.
     Restart,

@@ -25,6 +25,7 @@ mod profile;
 mod restart;
 mod route_ports;
 pub mod session;
+mod session_timing;
 mod set_volumes;
 pub mod shutdown;
 mod stdin;

@@ -2,12 +2,14 @@
 //! tables. Rediscovers the leader whenever the session closes.
 
 use super::SessionMessage;
+use super::session_timing::{LEADER_TIMEOUT, RECONNECT_BACKOFF, SessionTiming};
 use crate::identity::ManagerAddr;
 use crate::rpc::dial::{Dialer, Purpose};
 use crate::supervisor::Supervised;
 use anyhow::{Context, Result, bail};
 use futures_util::future::BoxFuture;
 use rswarm_control::ids::TaskId;
+use rswarm_control::liveness::HEARTBEAT_INTERVAL;
 use rswarm_control::time::Timestamp;
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::dispatcher_client::DispatcherClient;
@@ -23,17 +25,10 @@ use tokio::time::MissedTickBehavior;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-/// The heartbeat interval, unless the leader of a large cluster requests a longer one.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// The longest interval that a leader may request.
-const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The longest that other outgoing messages can postpone a heartbeat, which is needed to get a response.
 const HEARTBEAT_DELAY_MAX: Duration = Duration::from_millis(500);
 /// The maximum number of unacknowledged heartbeats tracked: several seconds' worth.
 const UNCONFIRMED_MAX: usize = 64;
-/// If the leader sends nothing for this long, or for four heartbeats if that is longer, the session is closed
-/// and leader discovery starts again.
-const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The timeout for opening a session: initially, and after several managers have failed to respond.
 const CONNECT_TIMEOUT: std::ops::Range<Duration> = Duration::from_millis(500)..Duration::from_millis(2000);
 /// How long a failed manager is skipped if other managers exist. They might still report it as the leader during
@@ -41,8 +36,6 @@ const CONNECT_TIMEOUT: std::ops::Range<Duration> = Duration::from_millis(500)..D
 const FAILED_MANAGER_COOLDOWN: Duration = Duration::from_millis(1500);
 /// A count and a time window: this many superseded sessions mean that another daemon has this node's identity.
 const SUPERSEDED_LIMIT: (usize, Duration) = (5, Duration::from_secs(60));
-/// The bounds of the exponential backoff between attempts.
-const RECONNECT_BACKOFF: std::ops::Range<Duration> = Duration::from_millis(50)..Duration::from_millis(500);
 /// The maximum number of unsent wake calls. Gateways repeat those that are dropped.
 const WAKE_CALLS_MAX: usize = 1_000;
 
@@ -284,7 +277,7 @@ impl Session {
 
     async fn reconnect_loop(&mut self, stop: &CancellationToken) {
         let mut superseded = SupersededHistory::default();
-        let mut attempt = 0usize;
+        let (mut attempt, mut timing) = (0usize, SessionTiming::default());
         let mut failed: Option<(String, Instant)> = None;
         let mut connect_timeout = CONNECT_TIMEOUT.start;
         let mut backoff = RECONNECT_BACKOFF.start;
@@ -306,10 +299,10 @@ impl Session {
                     (connect_timeout, backoff) = (CONNECT_TIMEOUT.start, RECONNECT_BACKOFF.start);
                     continue;
                 }
-                ended = self.run_session(&manager, connect_timeout) => ended,
+                ended = self.run_session(&manager, connect_timeout, &mut timing) => ended,
             };
             self.record_attempt(&manager.node, &ended);
-            let held = began.elapsed() > LEADER_TIMEOUT;
+            let held = began.elapsed() > LEADER_TIMEOUT.start;
             match ended {
                 Ok(SessionOutcome::Final) => return,
                 Ok(SessionOutcome::Outdated) => tokio::select! {
@@ -342,9 +335,10 @@ impl Session {
             if held {
                 (connect_timeout, backoff) = (CONNECT_TIMEOUT.start, RECONNECT_BACKOFF.start);
             }
+            let jitter = timing.jitter(backoff, rswarm_proto::secret::random_bytes::<1>()[0]);
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(backoff.saturating_sub(began.elapsed())) => {}
+                () = tokio::time::sleep(backoff.saturating_sub(began.elapsed()) + jitter) => {}
             }
             backoff = (backoff * 2).min(RECONNECT_BACKOFF.end);
             if self.lock_managers().leader_id.is_some() {
@@ -379,7 +373,12 @@ impl Session {
         *missing = if responded { None } else { missing.or_else(|| Some(Instant::now())) };
     }
 
-    async fn run_session(&self, manager: &ManagerAddr, connect_timeout: Duration) -> Result<SessionOutcome> {
+    async fn run_session(
+        &self,
+        manager: &ManagerAddr,
+        connect_timeout: Duration,
+        timing: &mut SessionTiming,
+    ) -> Result<SessionOutcome> {
         let channel = self.dialer.channel(&manager.node, &manager.addr, Purpose::Calls)?;
         let (up, messages) = mpsc::channel(64);
         let mut member_status = self.member_status.clone();
@@ -397,12 +396,16 @@ impl Session {
         // The sequence numbers and times of heartbeats that no leader has confirmed yet.
         let mut unconfirmed: VecDeque<(u64, Timestamp)> = VecDeque::new();
         let (mut last, mut last_heartbeat) = (Instant::now(), Instant::now());
+        let mut is_excused = false;
         loop {
             // Handle incoming messages first, so that replies are batched.
             tokio::select! {
                 biased;
-                _ = beat.tick() => {
-                    if last.elapsed() > LEADER_TIMEOUT.max(pause * 4) {
+                due = beat.tick() => {
+                    // If this node has stalled, the leader's messages may be waiting unread.
+                    let was_stalled = due.elapsed() > pause && !std::mem::replace(&mut is_excused, true);
+                    if last.elapsed() > timing.leader_timeout() && !was_stalled {
+                        timing.record_gap(last.elapsed());
                         bail!("no response from the leader for {} ms", last.elapsed().as_millis());
                     }
                     sequence += 1;
@@ -420,7 +423,8 @@ impl Session {
                     up.send(pb::FromNode { what: Some(hello) }).await.context("the leader closed the connection")?;
                 }
                 message = down.message() => {
-                    last = Instant::now();
+                    timing.record_gap(last.elapsed());
+                    (last, is_excused) = (Instant::now(), false);
                     let Some(message) = message.context("connection lost")? else {
                         bail!("the leader closed the connection");
                     };
@@ -430,7 +434,7 @@ impl Session {
                             self.last_leader_contact.send_replace(Some(last));
                             crate::clock::note_cluster_time(reply.now_ms);
                             crate::clock::remember_wall_time(reply.wall_ms);
-                            let requested = Duration::from_millis(reply.pause_ms.into()).clamp(HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_MAX);
+                            let requested = timing.record_reply(Duration::from_millis(reply.pause_ms.into()));
                             if requested != pause {
                                 pause = requested;
                                 beat = heartbeat_timer(pause, last + pause);

@@ -15,6 +15,10 @@ use std::time::Duration;
 
 /// How often progress is recomputed while the state is unchanged.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Each message lists all tasks, so beyond this many, each one delays the next message by [`DELAY_PER_TASK`].
+const UNDELAYED_TASKS_MAX: usize = 100;
+const DELAY_PER_TASK: Duration = Duration::from_micros(500);
+const DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// Sends the progress until the rollout finishes or the client disconnects.
 pub async fn stream_progress(
@@ -44,6 +48,9 @@ pub async fn stream_progress(
             None => (removal_progress(&state, service, removal), POLL_INTERVAL),
         };
         let ended = !matches!(progress.state(), Reported::Converging | Reported::Running);
+        let delay = DELAY_PER_TASK * progress.tasks.len().saturating_sub(UNDELAYED_TASKS_MAX) as u32;
+        // The wait would otherwise keep an old state in memory.
+        drop(state);
         if last.as_ref() != Some(&progress) {
             if sink.send(Ok(progress.clone())).await.is_err() {
                 return;
@@ -52,6 +59,9 @@ pub async fn stream_progress(
         }
         if ended {
             return;
+        }
+        if !delay.is_zero() {
+            tokio::time::sleep(delay.min(DELAY_MAX)).await;
         }
         tokio::select! {
             () = sink.closed() => return,

@@ -12,8 +12,10 @@ const BYTES_PER_SECOND: u64 = 100_000_000;
 const MESSAGE_OVERHEAD_BYTES: u64 = 100_000;
 /// The maximum delay of a delta.
 const DELAY_MAX: Duration = Duration::from_millis(1500);
-/// The maximum delay of an urgent delta. A delta is urgent if a session waits for it or it stops traffic to a task.
+/// The maximum delay of an urgent delta. A delta is urgent if it stops traffic to a task, or a certificate waits for it.
 const URGENT_DELAY_MAX: Duration = Duration::from_millis(50);
+/// The same for each session, in a cluster that needs longer to send a delta to all.
+const URGENT_DELAY_PER_SESSION: Duration = Duration::from_micros(200);
 /// The delay between targeted deltas, which are sent immediately to only a few nodes.
 const TARGETED_DELAY: Duration = Duration::from_millis(20);
 /// The longest that a non-urgent delta waits for nodes to apply the previous delta.
@@ -23,15 +25,9 @@ const LAGGING_NODES_ALLOWED: usize = 16;
 /// The node count divided by this value is also allowed to lag, if that exceeds `LAGGING_NODES_ALLOWED`.
 const LAGGING_NODES_DIVISOR: usize = 8;
 
-/// The maximum heartbeats per second from all nodes combined, unless the interval would exceed [`HEARTBEAT_MAX`].
-const HEARTBEATS_PER_SECOND_MAX: u32 = 2_000;
-/// The maximum heartbeat interval. Intervals up to this value do not slow down failure detection.
-const HEARTBEAT_MAX: Duration = Duration::from_millis(500);
-
-/// The heartbeat interval for this many nodes. A node uses its default interval if that is longer.
-pub(super) fn heartbeat_interval(sessions: usize) -> Duration {
-    let sessions = u32::try_from(sessions).unwrap_or(u32::MAX);
-    (Duration::from_secs(1) / HEARTBEATS_PER_SECOND_MAX).saturating_mul(sessions).min(HEARTBEAT_MAX)
+/// How many of these sessions count as a few.
+pub(super) fn lagging_max(sessions: usize) -> usize {
+    LAGGING_NODES_ALLOWED.max(sessions / LAGGING_NODES_DIVISOR)
 }
 
 /// The times at which the next delta may be published.
@@ -65,10 +61,10 @@ impl DeltaRate {
         let now = Instant::now();
         Self {
             next_targeted: now,
-            next_urgent: now + pause.min(URGENT_DELAY_MAX),
+            next_urgent: now + pause.min(URGENT_DELAY_MAX.max(URGENT_DELAY_PER_SESSION * sessions as u32)),
             next_regular: now + pause.min(DELAY_MAX),
             next_forced: now + ACK_WAIT_MAX,
-            lagging_max: LAGGING_NODES_ALLOWED.max(sessions / LAGGING_NODES_DIVISOR),
+            lagging_max: lagging_max(sessions),
         }
     }
 

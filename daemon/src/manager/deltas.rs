@@ -14,11 +14,16 @@ use rswarm_control::state::State;
 use rswarm_proto::convert;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::sync::{Notify, OnceCell, Semaphore, SemaphorePermit};
+use std::time::Duration;
+use tokio::sync::{Notify, OnceCell, Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinError;
+use tokio::time::Instant;
 
 /// How many deltas are retained for lagging sessions. A session that falls further behind does a full resync.
 const RETAINED_MAX: usize = 32;
+/// More deltas are retained up to this age and total size. One round over thousands of sessions can outlast many small
+/// deltas, and if each session then needed a full resync, the next round would take even longer.
+const RECENT_MAX: (Duration, usize) = (Duration::from_secs(30), 16 << 20);
 /// The maximum number of nodes that receive a large message concurrently.
 const LARGE_SENDS_MAX: usize = 16;
 /// The maximum number of nodes whose messages are prepared concurrently. This bounds how long the manager's other work
@@ -46,6 +51,8 @@ pub(super) struct PendingChanges {
 pub struct DeltaPublisher {
     deltas: Mutex<DeltaLog>,
     delta_requested: Notify,
+    /// The log index of the latest delta.
+    published_index: watch::Sender<u64>,
     /// Held while a large message is sent to a node.
     large_permits: Semaphore,
     /// Held while a node's messages are prepared.
@@ -58,8 +65,12 @@ struct DeltaLog {
     /// The sequence number of the last discarded delta that changed tables.
     last_dropped: u64,
     latest: LatestState,
-    /// A log index for which a session waits.
+    /// A log index that all nodes should get soon.
     requested_index: u64,
+    /// A log index for which a new session waits.
+    awaited_index: u64,
+    /// The size of the retained deltas.
+    retained_bytes: usize,
 }
 
 /// The changes since the previous delta.
@@ -67,6 +78,7 @@ struct DeltaLog {
 pub struct TableDelta {
     /// The delta's sequence number.
     pub sequence: u64,
+    published_at: Instant,
     /// The nodes whose assignment may differ.
     pub affected: AffectedNodes,
     /// The encoded table changes, keyed by directory part.
@@ -111,12 +123,30 @@ impl LatestState {
 impl DeltaPublisher {
     /// Starts with an initial delta for `state`.
     pub fn new(state: Arc<State>) -> Self {
-        let first = TableDelta { sequence: 1, affected: AffectedNodes::All, parts: BTreeMap::new() };
+        let first = TableDelta {
+            sequence: 1,
+            published_at: Instant::now(),
+            affected: AffectedNodes::All,
+            parts: BTreeMap::new(),
+        };
+        let published_index = watch::Sender::new(state.applied_index());
         let latest = LatestState::new(first.sequence, state);
-        let deltas =
-            DeltaLog { retained: [Arc::new(first)].into(), latest, last_dropped: 0, requested_index: 0 };
+        let deltas = DeltaLog {
+            retained: [Arc::new(first)].into(),
+            latest,
+            last_dropped: 0,
+            requested_index: 0,
+            awaited_index: 0,
+            retained_bytes: 0,
+        };
         let [large_permits, prepare_permits] = [LARGE_SENDS_MAX, CONCURRENT_PREPARES_MAX].map(Semaphore::new);
-        Self { deltas: Mutex::new(deltas), delta_requested: Notify::new(), large_permits, prepare_permits }
+        Self {
+            deltas: Mutex::new(deltas),
+            delta_requested: Notify::new(),
+            published_index,
+            large_permits,
+            prepare_permits,
+        }
     }
 
     /// The latest delta, with its state.
@@ -128,7 +158,11 @@ impl DeltaPublisher {
     pub fn deltas_since(&self, number: u64) -> (LatestState, Option<Vec<Arc<TableDelta>>>) {
         let deltas = self.lock_deltas();
         let later = || {
-            deltas.retained.iter().filter(|table_version| table_version.sequence > number).cloned().collect()
+            deltas
+                .retained
+                .range(deltas.retained.partition_point(|it| it.sequence <= number)..)
+                .cloned()
+                .collect()
         };
         (deltas.latest.clone(), (number >= deltas.last_dropped).then(later))
     }
@@ -152,6 +186,17 @@ impl DeltaPublisher {
             drop(deltas);
             self.delta_requested.notify_one();
         }
+    }
+
+    /// Waits for a delta that includes the log entry `index`. Other sessions are not woken for it any sooner.
+    pub async fn wait_for_index(&self, index: u64) {
+        {
+            let mut deltas = self.lock_deltas();
+            deltas.awaited_index = deltas.awaited_index.max(index);
+        }
+        self.delta_requested.notify_one();
+        // The sender is part of `self`.
+        let _ = self.published_index.subscribe().wait_for(|published| *published >= index).await;
     }
 
     /// Publishes deltas and wakes the affected sessions until the future is dropped.
@@ -178,6 +223,7 @@ impl DeltaPublisher {
             }
             let is_urgent = due.is_urgent || self.lock_deltas().requested_index > due.last_broadcast_index;
             let few = (1..=rate.lagging_max).contains(&due.urgent_nodes.len());
+            let is_awaited = self.lock_deltas().awaited_index > last.applied_index();
             tokio::select! {
                 biased;
                 () = rate.wait(is_urgent, session_progress) => {
@@ -189,7 +235,7 @@ impl DeltaPublisher {
                     due = PendingChanges { last_broadcast_index: state.applied_index(), ..PendingChanges::default() };
                     last = state;
                 }
-                () = tokio::time::sleep_until(rate.next_targeted), if is_new && few && !is_urgent => {
+                () = tokio::time::sleep_until(rate.next_targeted), if is_new && (few && !is_urgent || is_awaited) => {
                     self.publish_delta(&last, &state, session_progress, &mut due).await;
                     rate.record_targeted_delta();
                     last = state;
@@ -232,18 +278,30 @@ impl DeltaPublisher {
             let (affected, parts) = computed.unwrap_or_else(|error| {
                 tracing::error!(%error, "cannot compute a table delta; sending all nodes a full resync");
                 deltas.retained.clear();
+                deltas.retained_bytes = 0;
                 deltas.last_dropped = number;
                 (AffectedNodes::All, BTreeMap::new())
             });
-            due.size += parts.values().map(|part| part.len() as u64).sum::<u64>();
+            let size: usize = parts.values().map(Bytes::len).sum();
+            due.size += size as u64;
+            deltas.retained_bytes += size;
             due.affected = std::mem::take(&mut due.affected).union(&affected);
             let to_wake = (affected.clone(), !parts.is_empty());
-            deltas.retained.push_back(Arc::new(TableDelta { sequence: number, affected, parts }));
+            deltas.retained.push_back(Arc::new(TableDelta {
+                sequence: number,
+                published_at: Instant::now(),
+                affected,
+                parts,
+            }));
             deltas.drop_oldest();
             deltas.latest = LatestState::new(number, state.clone());
             to_wake
         };
-        let hurried = std::mem::take(&mut due.urgent_nodes);
+        let mut hurried = std::mem::take(&mut due.urgent_nodes);
+        if hurried.len() > super::delta_rate::lagging_max(session_progress.session_count()) {
+            // So many would bypass the limits on concurrent messages.
+            hurried.clear();
+        }
         tracing::debug!(
             index = state.applied_index(),
             size = due.size,
@@ -251,6 +309,7 @@ impl DeltaPublisher {
             "publishing a table delta"
         );
         session_progress.announce_delta(state.applied_index(), &affected, is_change, &hurried);
+        self.published_index.send_replace(state.applied_index());
         due.needs_wakeup = true;
     }
 
@@ -263,10 +322,15 @@ impl DeltaLog {
     /// Drops the oldest deltas, merging their affected nodes into the next delta. A session therefore needs no full
     /// resync unless a dropped delta changed tables.
     fn drop_oldest(&mut self) {
-        while self.retained.len() > RETAINED_MAX {
+        let is_old =
+            |delta: &Arc<TableDelta>| delta.parts.is_empty() || delta.published_at.elapsed() > RECENT_MAX.0;
+        while self.retained.len() > RETAINED_MAX
+            && (self.retained_bytes > RECENT_MAX.1 || self.retained.front().is_some_and(is_old))
+        {
             let (Some(old), Some(next)) = (self.retained.pop_front(), self.retained.pop_front()) else {
                 return;
             };
+            self.retained_bytes -= old.parts.values().map(Bytes::len).sum::<usize>();
             let affected = old.affected.clone().union(&next.affected);
             if !old.parts.is_empty() {
                 self.last_dropped = old.sequence;
@@ -296,9 +360,7 @@ mod tests {
     use rswarm_control::{ControlLoop, Heartbeats, Timestamp};
     use rswarm_proto::store;
     use rswarm_raft::{Entry, StateMachine};
-    use std::time::Duration;
     use tokio::sync::mpsc;
-    use tokio::time::Instant;
 
     #[tokio::test]
     async fn after_a_delta_that_could_not_be_computed_all_nodes_get_everything() {
@@ -462,7 +524,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_node_that_was_not_woken_for_long_gets_the_changes_and_not_everything() {
         let tables = DeltaPublisher::new(Arc::default());
         let session_progress = SessionProgress::new([]);
@@ -488,6 +550,9 @@ mod tests {
         for _ in 0..RETAINED_MAX {
             commit_delta(another, &[DirectoryPart::Nodes]);
         }
+        assert!(tables.deltas_since(first.sequence).1.is_some(), "recent deltas are kept");
+        tokio::time::advance(RECENT_MAX.0 * 2).await;
+        commit_delta(another, &[]);
         assert!(tables.deltas_since(first.sequence).1.is_none());
         assert!(tables.deltas_since(first.sequence + 1).1.is_none());
     }

@@ -1,7 +1,10 @@
 //! The leader's side of the nodes' sessions: sends assignments and tables to the nodes, and receives their
 //! reports.
 
+mod queue;
 mod session;
+
+pub(super) use queue::ADMISSIONS_MAX;
 
 use super::cluster::{Cluster, WriteError};
 use super::deferred_reports::DeferredReports;
@@ -24,6 +27,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
+use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -187,33 +191,40 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
             Some(pb::FromNode { what: Some(pb::from_node::What::Hello(hello)) }) => hello,
             _ => return Err(Status::invalid_argument("the first message of a session must be a hello")),
         };
-        let (epoch, from) = match open(&manager, node, &hello).await? {
-            Ok(opened) => opened,
-            Err(text) => return Ok(finite_stream(vec![text])),
-        };
-        replace_lost_member(&manager, node, &hello).await?;
-        leadership
-            .heartbeats
-            .record_heartbeat(node, clock::cluster_time_after(manager.cluster().state().cluster_time()));
-        tracing::info!(%node, hostname = %hello.hostname, "session opened");
-
-        let (sender, receiver) = mpsc::channel(16);
-        let session = Session {
-            node,
-            name: node.to_string(),
-            epoch,
-            start_index: from,
-            follows_updates: hello.follows_steps,
-            missed_delta: AtomicBool::new(false),
-            applied_generation: watch::channel(0).0,
-            manager,
-            leadership,
-            sender,
-            certificate_report: watch::channel(pb::Papers::default()).0,
-            volumes: watch::channel(pb::VolumeNames::default()).0,
-            host: watch::channel(pb::HostReport::default()).0,
-        };
-        crate::background::spawn(session.run(incoming));
+        let (follows_updates, (sender, receiver)) = (hello.follows_steps, mpsc::channel(16));
+        let mut opening = Box::pin(queue::admit(manager.clone(), leadership.clone(), node, hello));
+        let early = tokio::time::timeout(queue::RESPONSE_DELAY_MAX, &mut opening).await.ok().transpose()?;
+        crate::background::spawn(async move {
+            let mut backlog = Vec::new();
+            let opened = match early {
+                Some(opened) => Ok(opened),
+                None => tokio::select! {
+                    opened = opening => opened,
+                    () = queue::keep_waiting((&manager, &leadership), node, (&mut incoming, &sender), &mut backlog) => return,
+                },
+            };
+            let (epoch, start_index) = match opened {
+                Ok(Ok(opened)) => opened,
+                Ok(Err(refusal)) => return drop(sender.send(Ok(pb::ToNode { what: Some(refusal) })).await),
+                Err(status) => return drop(sender.send(Err(status)).await),
+            };
+            let session = Session {
+                node,
+                name: node.to_string(),
+                epoch,
+                start_index,
+                follows_updates,
+                missed_delta: AtomicBool::new(false),
+                applied_generation: watch::channel(0).0,
+                manager,
+                leadership,
+                sender,
+                certificate_report: watch::channel(pb::Papers::default()).0,
+                volumes: watch::channel(pb::VolumeNames::default()).0,
+                host: watch::channel(pb::HostReport::default()).0,
+            };
+            session.run(tokio_stream::iter(backlog).map(Ok).chain(incoming)).await;
+        });
         Ok(Response::new(stream_from_channel(receiver)))
     }
 

@@ -7,12 +7,12 @@ use super::cluster::{Cluster, WriteError};
 use super::leader_hint;
 use super::threads;
 use crate::clock;
-use rswarm_control::ControlLoop;
 use rswarm_control::ids::{NodeId, RaftId};
 use rswarm_control::liveness::{Heartbeats, SUSPECT_AFTER};
 use rswarm_control::membership::{self, MembershipChange};
 use rswarm_control::state::State;
 use rswarm_control::time::Timestamp;
+use rswarm_control::{ControlLoop, Plan};
 use rswarm_raft::{Member, MemberRole, RaftId as RaftMember};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -35,6 +35,8 @@ const FAST_PASS_MAX: Duration = Duration::from_millis(5);
 /// The longest that a node searching for the leader takes to retry this manager: one timed-out attempt at an
 /// unresponsive manager, plus the backoff.
 const RECONNECT_GRACE: Duration = Duration::from_secs(3);
+/// The number of nodes that find a new leader within the ordinary timeouts, and the time for each further one.
+const RECONNECT_RATE: (usize, Duration) = (500, Duration::from_millis(2));
 /// After this time without a leader, nodes also try unresponsive managers. Longer than a normal election.
 const LEADERLESS_THRESHOLD: Duration = Duration::from_secs(2);
 /// How long a new manager may take to catch up before another attempt.
@@ -51,7 +53,8 @@ pub struct HeartbeatMonitor {
 impl HeartbeatMonitor {
     /// Creates the monitor for a manager that becomes leader `now`. `leaderless` is the time since its last contact
     /// with another leader, if any.
-    pub fn new(now: Timestamp, leaderless: Option<Duration>) -> Self {
+    pub fn new(now: Timestamp, leaderless: Option<Duration>, nodes: usize) -> Self {
+        let now = now.after(RECONNECT_RATE.1 * nodes.saturating_sub(RECONNECT_RATE.0) as u32);
         let are_away = leaderless.is_none_or(|leaderless| leaderless > LEADERLESS_THRESHOLD);
         let since = if are_away { now.after(RECONNECT_GRACE) } else { now };
         Self {
@@ -71,6 +74,11 @@ impl HeartbeatMonitor {
             // Waiting tasks may be placed on the new node.
             self.wake();
         }
+    }
+
+    /// The interval at which nodes should send heartbeats.
+    pub fn interval(&self) -> Duration {
+        self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner).interval()
     }
 
     /// Records the node on which the leader runs.
@@ -144,7 +152,11 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
             heartbeats.record_resume(now.after(RECONNECT_GRACE));
         }
         // Runs on another thread, because it may take long and other calls must be served.
-        let last_heartbeats = heartbeats.lock_with_own_clock(&cluster, now).clone();
+        let last_heartbeats = {
+            let mut last_heartbeats = heartbeats.lock_with_own_clock(&cluster, now);
+            last_heartbeats.retain_members(&state);
+            last_heartbeats.clone()
+        };
         let mut moved_loop = control_loop;
         let (began, snapshot) = (Instant::now(), state.clone());
         let reconcile_pass = move || {
@@ -164,12 +176,12 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
         if !plan.changes.is_empty() {
             let committed = tokio::select! {
                 () = stop.cancelled() => return,
-                committed = cluster.commit(plan.changes, now) => committed,
+                committed = commit_plan(&cluster, plan, now) => committed,
             };
             let (compute_ms, took_ms) = (compute_time.as_millis() as u64, began.elapsed().as_millis() as u64);
             tracing::debug!(changes, compute_ms, took_ms, "reconcile pass");
             match committed {
-                Ok(_) => continue,
+                Ok(()) => continue,
                 Err(WriteError::Propose(error)) => tracing::debug!(%error, "cannot propose"),
                 Err(error) => tracing::warn!(%error, "cannot propose"),
             }
@@ -202,6 +214,16 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
             () = tokio::time::sleep(sleep_time) => {}
         }
     }
+}
+
+/// Commits a plan's entries in order, up to the first stale one.
+async fn commit_plan(cluster: &Cluster, plan: Plan, now: Timestamp) -> Result<(), WriteError> {
+    for changes in plan.into_entries() {
+        if cluster.commit(changes, now).await?.is_none() {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Waits for any state change other than task progress.
@@ -284,7 +306,9 @@ mod tests {
     #[test]
     fn nodes_that_were_long_without_a_leader_have_time_to_find_the_new_one() {
         let now = Timestamp(1_000_000);
-        let after = |leaderless| HeartbeatMonitor::new(now, leaderless).heartbeats();
+        let after = |leaderless| HeartbeatMonitor::new(now, leaderless, 5).heartbeats();
+        let large = HeartbeatMonitor::new(now, Some(Duration::ZERO), 3_000).heartbeats();
+        assert_eq!(large, Heartbeats::new(now.after(Duration::from_secs(5))), "a large cluster");
         assert_eq!(after(Some(Duration::from_millis(900))), Heartbeats::new(now), "an election");
         assert_eq!(
             after(Some(Duration::from_secs(8))),

@@ -93,6 +93,8 @@ pub struct Leadership {
     /// The progress of the nodes' sessions: which have changes to send, and which nodes have confirmed their
     /// tables.
     pub session_progress: Arc<session_progress::SessionProgress>,
+    /// Held while a session is recorded in the log.
+    session_permits: tokio::sync::Semaphore,
     /// The table deltas that the sessions send.
     pub tables: Arc<deltas::DeltaPublisher>,
     pub manager_list: watch::Receiver<Arc<manager_list::ManagerList>>,
@@ -249,8 +251,11 @@ async fn begin_leadership(
         Some(_) => cluster.log().leader_seen_at().map(|at| at.elapsed()),
         None => Some(Duration::ZERO),
     };
-    let heartbeats =
-        Arc::new(HeartbeatMonitor::new(clock::cluster_time_after(state.cluster_time()), leaderless));
+    let heartbeats = Arc::new(HeartbeatMonitor::new(
+        clock::cluster_time_after(state.cluster_time()),
+        leaderless,
+        state.nodes().count(),
+    ));
     let reports = dispatcher::PendingReports::new();
     // All components restart after a panic. Otherwise this manager would stay leader but do no work.
     let (of, monitor, until) = (cluster.clone(), heartbeats.clone(), stop.clone());
@@ -303,6 +308,7 @@ async fn begin_leadership(
         heartbeats,
         stop,
         session_progress,
+        session_permits: tokio::sync::Semaphore::new(dispatcher::ADMISSIONS_MAX),
         tables,
         manager_list,
         reports,

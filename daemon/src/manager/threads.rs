@@ -13,7 +13,7 @@ use tokio::task::JoinError;
 /// The `nice` value of threads with priority.
 const NICE: i32 = -5;
 
-/// Two threads: one may be busy applying entries while the other sends heartbeats.
+/// Two threads: one may be busy with large entries while the other sends heartbeats.
 static LOG_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("log", 2));
 static LEADER_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("office", 1));
 /// One thread per CPU.
@@ -27,7 +27,7 @@ fn start(name: &str, threads: usize) -> io::Result<Runtime> {
         .worker_threads(threads)
         .thread_name(name)
         .on_thread_start(move || {
-            // Later threads are blocking threads for disk I/O and snapshots, which are not urgent.
+            // Later threads are blocking threads for disk I/O, applying entries and snapshots, which are not urgent.
             if started.fetch_add(1, Ordering::Relaxed) < threads {
                 // Fails without the privilege, which is harmless.
                 let _ = rustix::process::nice(NICE);

@@ -160,10 +160,14 @@ impl RaftStateMachine<Types> for Machine {
                 responders.push(responder);
             }
             check_failpoint("apply")?;
-            let (responses, applied) = {
-                let mut state = self.state();
-                (state.apply(entries)?, state.applied)
-            };
+            // Even a small entry can take long. On a worker thread, it would hold up the tasks that this one has just
+            // woken, which other workers cannot steal, and with them the heartbeats.
+            let machine = self.clone();
+            let (responses, applied) = blocking(move || {
+                let mut state = machine.state();
+                Ok((state.apply(entries)?, state.applied))
+            })
+            .await?;
             self.publish_applied(applied);
             check_failpoint("applied")?;
             for (responder, response) in responders.into_iter().zip(responses) {
@@ -214,7 +218,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 }
 
-/// Runs a blocking disk operation on a thread where it delays nothing else.
+/// Runs a blocking operation on a thread where it delays nothing else.
 pub(crate) async fn blocking<T: Send + 'static>(
     act: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

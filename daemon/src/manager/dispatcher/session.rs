@@ -1,6 +1,5 @@
 //! One agent's session: sends changes to the agent, and handles the agent's messages.
 
-use super::super::delta_rate;
 use super::super::deltas::{LatestState, TableDelta};
 use super::super::manager_list::ManagerList;
 use super::super::session_progress::SessionWaker;
@@ -23,11 +22,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::sync::SemaphorePermit;
-use tokio_stream::StreamExt;
-use tonic::Streaming;
+use tokio_stream::{Stream, StreamExt};
+use tonic::Status;
 
 impl Session {
-    pub(super) async fn run(self, mut incoming: Streaming<pb::FromNode>) {
+    pub(super) async fn run(self, mut incoming: impl Stream<Item = Result<pb::FromNode, Status>> + Unpin) {
         let Some(wake) = self.leadership.session_progress.open(self.node, self.epoch) else {
             let _ = self.send(superseded_message()).await;
             tracing::info!(node = %self.node, "session closed: superseded by a newer one");
@@ -49,7 +48,7 @@ impl Session {
     pub(super) async fn push(&self, wake: &SessionWaker) {
         let tables = &self.leadership.tables;
         // Wait until the latest delta includes the log entry that recorded this session.
-        tables.request_index(self.start_index);
+        tables.wait_for_index(self.start_index).await;
         let mut manager_list = self.leadership.manager_list.clone();
         let mut session_state = SessionState::default();
         // The generation that the node has yet to confirm, and how long to wait for that.
@@ -322,7 +321,7 @@ impl Session {
 
     pub(super) async fn receive_messages(
         &self,
-        incoming: &mut Streaming<pb::FromNode>,
+        incoming: &mut (impl Stream<Item = Result<pb::FromNode, Status>> + Unpin),
         wake: &SessionWaker,
     ) -> &'static str {
         use pb::from_node::What as Up;
@@ -355,8 +354,7 @@ impl Session {
                     if beats.len() > UNCONFIRMED_HEARTBEATS_MAX {
                         beats.pop_front();
                     }
-                    let pause =
-                        delta_rate::heartbeat_interval(self.leadership.session_progress.session_count());
+                    let pause = self.leadership.heartbeats.interval();
                     let reply = pb::HeartbeatReply {
                         sequence: heartbeat.sequence,
                         confirmed,

@@ -1,0 +1,41 @@
+//! Tells an overloaded leader or network from failed nodes. A failed node stays silent, whereas congestion makes many
+//! heartbeats arrive late.
+
+use crate::time::Timestamp;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// Smaller clusters cannot overload their leader, and a few slow nodes would be mistaken for congestion.
+pub(super) const NODES_MIN: usize = 100;
+/// This many late heartbeats within [`WINDOW`] are congestion.
+const SAMPLES: usize = 16;
+const WINDOW: Duration = Duration::from_secs(10);
+
+/// The latest late heartbeats of any node: when each arrived, and the gap before it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Congestion {
+    late: VecDeque<(Timestamp, Duration)>,
+    gap: Duration,
+}
+
+impl Congestion {
+    /// Records a heartbeat, with the gap before it if it was late.
+    pub(super) fn record(&mut self, at: Timestamp, late: Option<Duration>) {
+        self.late.extend(late.map(|gap| (at, gap)));
+        while self.late.len() > SAMPLES
+            || self.late.front().is_some_and(|(it, _)| at.since(*it) > WINDOW || it.is_ahead_of(at))
+        {
+            self.late.pop_front();
+        }
+        if self.late.len() < SAMPLES {
+            self.gap = Duration::ZERO;
+        } else if late.is_some() {
+            self.gap = self.late.iter().map(|(_, gap)| *gap).sum::<Duration>() / SAMPLES as u32;
+        }
+    }
+
+    /// The gap between heartbeats that any node may currently have; zero without congestion.
+    pub(super) fn gap(&self) -> Duration {
+        self.gap
+    }
+}

@@ -1,0 +1,78 @@
+//! The timeouts of a node's session. In a large cluster they adapt to a slow leader: if thousands of nodes gave up on
+//! it and reconnected at once, that alone would keep it slow.
+
+use rswarm_control::liveness::{HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_MAX};
+use std::ops::Range;
+use std::time::Duration;
+
+/// How long a leader may send nothing, as the heartbeat interval grows.
+pub(super) const LEADER_TIMEOUT: Range<Duration> = Duration::from_millis(1500)..Duration::from_millis(2500);
+/// The same for a leader that has been slow recently.
+const SLOW_LEADER_TIMEOUT_MAX: Duration = Duration::from_secs(15);
+/// The bounds of the exponential backoff between attempts.
+pub(super) const RECONNECT_BACKOFF: Range<Duration> = Duration::from_millis(50)..Duration::from_millis(500);
+
+/// What a node has learned about its leaders, across sessions.
+pub(super) struct SessionTiming {
+    /// The heartbeat interval that the leader has requested, which grows with the cluster.
+    interval: Duration,
+    /// The longest recent time without a message from the leader; decays with each heartbeat.
+    longest_gap: Duration,
+}
+
+impl Default for SessionTiming {
+    fn default() -> Self {
+        Self { interval: HEARTBEAT_INTERVAL, longest_gap: Duration::ZERO }
+    }
+}
+
+impl SessionTiming {
+    /// Records the leader's reply to a heartbeat, and returns the interval for the next ones.
+    pub(super) fn record_reply(&mut self, requested: Duration) -> Duration {
+        self.longest_gap = self.longest_gap.mul_f32(0.9);
+        self.interval = requested.clamp(HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_MAX);
+        self.interval
+    }
+
+    /// Records that the leader has sent nothing for this long.
+    pub(super) fn record_gap(&mut self, gap: Duration) {
+        self.longest_gap = self.longest_gap.max(gap.min(SLOW_LEADER_TIMEOUT_MAX));
+    }
+
+    /// How long the leader may send nothing before the node looks for another one.
+    pub(super) fn leader_timeout(&self) -> Duration {
+        let timeout = (self.interval * 4).clamp(LEADER_TIMEOUT.start, LEADER_TIMEOUT.end);
+        let delay = self.longest_gap.saturating_sub(self.interval);
+        match self.interval > HEARTBEAT_INTERVAL {
+            true => (timeout + delay * 4).min(SLOW_LEADER_TIMEOUT_MAX),
+            false => timeout,
+        }
+    }
+
+    /// A random delay that spreads the attempts of a large cluster's nodes. It grows with their `backoff`.
+    pub(super) fn jitter(&self, backoff: Duration, random: u8) -> Duration {
+        let factor = backoff.div_duration_f32(RECONNECT_BACKOFF.start);
+        (self.interval - HEARTBEAT_INTERVAL).mul_f32(factor * f32::from(random) / 255.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_large_clusters_wait_for_a_slow_leader_and_spread_their_attempts() {
+        for (interval_ms, calm_ms, slow_ms, jitter_ms) in [(250, 1_500, 1_500, 0), (1_000, 2_500, 6_500, 750)]
+        {
+            let (mut timing, interval) = (SessionTiming::default(), Duration::from_millis(interval_ms));
+            timing.record_reply(interval);
+            assert_eq!(timing.jitter(RECONNECT_BACKOFF.start, u8::MAX).as_millis(), jitter_ms);
+            timing.record_gap(Duration::from_secs(2));
+            assert_eq!(timing.leader_timeout().as_millis(), slow_ms);
+            for _ in 0..10 {
+                timing.record_reply(interval);
+            }
+            assert_eq!(timing.leader_timeout().as_millis(), calm_ms);
+        }
+    }
+}
