@@ -30,6 +30,10 @@ impl State {
         let (contents, hidden): (Vec<_>, Vec<_>) = self.contents().cloned().partition(|it| keeps(&it.name));
         let mut hidden: BTreeSet<PayloadId> =
             hidden.iter().flat_map(|it| it.versions.values()).map(|version| version.payload).collect();
+        // Objects with the same data share a payload, also across namespaces.
+        for version in contents.iter().flat_map(|it| it.versions.values()) {
+            hidden.remove(&version.payload);
+        }
         let manifests = self.manifests().filter(|it| match (it.namespace.as_str(), it.kind.as_str()) {
             ("", "Namespace") => keeps(&crate::model::qualify(&it.name, &it.kind)),
             ("", "StorageClass" | "IngressClass" | "PriorityClass") => true,

@@ -250,3 +250,17 @@ fn routes_use_the_middlewares_of_their_namespace_and_the_clusters_defaults() {
         assert_eq!(Vec::from_iter(servers), expected);
     }
 }
+
+#[test]
+fn a_viewer_sees_the_data_of_a_config_that_another_namespace_has_too() {
+    let world = &mut world();
+    let [payload, private] =
+        ["blog/shared", "blog/private"].map(|it| add_content(world, ContentKind::Config, it));
+    let copy =
+        ContentSpec { kind: ContentKind::Config, name: "shop/copy".into(), payload, ..Default::default() };
+    world.submit(&Request::CreateContent(copy)).expect("a new name");
+    let viewer =
+        Caller::new(Identity::new(IdentityKind::User, "ann"), vec![Grant::new(AccessRole::Viewer, "shop")]);
+    let view = rswarm_control::access::unmasked_view(&world.state, &viewer);
+    assert_eq!([payload, private].map(|it| view.payload(it).is_some()), [true, false]);
+}
