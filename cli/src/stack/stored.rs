@@ -2,7 +2,7 @@
 //! what affects the deployed objects, and never the data of a secret.
 
 use rswarm_control::model::{ContentKind, DeclaredSet};
-use rswarm_formats::compose::{self, LoadResult, Options};
+use rswarm_formats::compose::{self, Options};
 use rswarm_formats::files::{Declared, Files, ReadResult};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,10 +106,7 @@ impl StoredSource {
     /// The variables that the file needs, and that have no value.
     pub fn missing_variables(&self, stack: &str) -> BTreeSet<String> {
         let (files, options) = self.inputs(stack);
-        let mut missing = match compose::load::load(&files, &options) {
-            LoadResult::Done(project) => project.unset_variables,
-            LoadResult::Needs(_) | LoadResult::Rejected(_) => BTreeSet::new(),
-        };
+        let mut missing = compose::load::missing_variables(&files, &options);
         let is_withheld =
             |name: &&str| self.secret_variables.contains(*name) && !self.variables.contains_key(*name);
         missing.extend(identifiers(&self.text).filter(is_withheld).map(str::to_owned));
@@ -164,5 +161,15 @@ mod tests {
         stored.text += "x-note: $PATH ${OPTIONAL:-1}\n";
         assert_eq!(Vec::from_iter(stored.missing_variables("shop")), ["KEY", "PATH"]);
         assert!(store("file: f").is_none());
+    }
+
+    #[test]
+    fn required_variables_and_the_sources_of_secrets_are_missing_until_they_have_values() {
+        let text = "services: {web: {image: 'app:$TAG', command: '${USER?who} ${PW:?enter it}', secrets: [key]}}\n\
+                    secrets: {key: {environment: KEY}}\n";
+        let mut source = StoredSource { text: text.into(), ..Default::default() };
+        assert_eq!(Vec::from_iter(source.missing_variables("shop")), ["KEY", "PW", "TAG", "USER"]);
+        source.variables = ["KEY", "PW", "TAG", "USER"].map(|it| (it.into(), String::new())).into();
+        assert_eq!(Vec::from_iter(source.missing_variables("shop")), ["PW"]);
     }
 }

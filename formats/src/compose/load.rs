@@ -44,6 +44,18 @@ pub fn load_unresolved(files: &Files, options: &Options) -> LoadResult {
     Loader { interpolates: false, ..Loader::new(files) }.load(options)
 }
 
+/// The variables that the files need and that have no value, even if the files are rejected because of that.
+pub fn missing_variables(files: &Files, options: &Options) -> BTreeSet<String> {
+    let mut loader = Loader::new(files);
+    let scope = FileScope { number: 0, folder: String::new(), variables: files.variables.clone() };
+    let root = loader.merge_files(&options.files, &scope, &mut Vec::new());
+    let sections = ["secrets", "configs"].into_iter().filter_map(|key| root.as_ref()?.get(key));
+    let sources = sections.flat_map(Node::entries).filter_map(|(_, it)| it.get("environment")?.text());
+    let sources = sources.filter(|name| !name.is_empty() && !files.variables.contains_key(*name));
+    let UsedVariables { unset, required, .. } = loader.used_variables;
+    sources.map(str::to_owned).chain(unset).chain(required).collect()
+}
+
 /// Parses any YAML file into its documents, with the same size limits as a Compose file.
 ///
 /// # Errors
@@ -290,6 +302,7 @@ impl<'a> Loader<'a> {
                     }
                 }
                 self.used_variables.values.extend(used.values);
+                self.used_variables.required.extend(used.required);
                 for name in used.unset {
                     let text =
                         format!("the variable `{name}` is not set; `${{{name}:-value}}` gives it a default");

@@ -4,7 +4,7 @@ import { applyPlan, asAdmin, checkAccessibility, press, visit, waitForText } fro
 import { deployShop } from './fixture.mjs';
 import { inspect, rswarm, until, writeFile } from './lab.mjs';
 
-const FILE = 'services:\n  app:\n    image: rswarm/demo\n    environment: {PASSWORD: "${PASSWORD}"}\n    deploy: {replicas: 1}\n';
+const FILE = 'services:\n  app:\n    image: rswarm/demo\n    environment: {PASSWORD: "${PASSWORD:?choose one}"}\n    deploy: {replicas: 1}\n';
 
 export default {
   'a stack is deployed from a file with variables, and redeployed with the stored values': () => asAdmin(async (page) => {

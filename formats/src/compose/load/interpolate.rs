@@ -16,6 +16,8 @@ pub struct UsedVariables {
     pub values: BTreeMap<String, Option<String>>,
     /// Referenced variables that are unset and have no default, and so expanded to an empty string.
     pub unset: BTreeSet<String>,
+    /// Variables that `${V:?reason}` or `${V?reason}` requires, and that have no value.
+    pub required: BTreeSet<String>,
 }
 
 /// Finds the value of a variable.
@@ -23,12 +25,16 @@ pub type VariableLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Interpolates the variables in a string.
 pub fn expand(text: &str, value: VariableLookup<'_>, used: &mut UsedVariables) -> Result<String, String> {
-    Expansion { value, used }.expand_text(text, 0)
+    let mut expansion = Expansion { value, used, error: None };
+    let expanded = expansion.expand_text(text, 0);
+    expansion.error.map_or(expanded, Err)
 }
 
 struct Expansion<'a> {
     value: VariableLookup<'a>,
     used: &'a mut UsedVariables,
+    /// The error for the first required variable without a value. Expansion continues, to find the others.
+    error: Option<String>,
 }
 
 impl Expansion<'_> {
@@ -84,7 +90,11 @@ impl Expansion<'_> {
                     let reason = self.expand_text(word, depth + 1)?;
                     let colon = if reason.is_empty() { "" } else { ": " };
                     let state = if counts_empty { "not set" } else { "not set, or empty" };
-                    Err(format!("the variable `{name}` is required and {state}{colon}{reason}"))
+                    self.used.required.insert(name.to_owned());
+                    self.error.get_or_insert(format!(
+                        "the variable `{name}` is required and {state}{colon}{reason}"
+                    ));
+                    Ok(String::new())
                 }
             }
         } else {
