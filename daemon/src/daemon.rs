@@ -22,12 +22,13 @@ use rswarm_containers::volume::VolumeStore;
 use rswarm_control::model::{ALL_NAMESPACES, AccessRole, Grant};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::windows;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 
@@ -37,21 +38,23 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const STREAMS_MAX: u32 = 8192;
 
 /// Runs a node until it receives a stop signal. Each container's Docker API socket is sent to `sockets`, and
-/// the connections of remote Docker clients to `docker`.
+/// the connections of remote Docker clients to `docker`. `export_problems` are those of the OpenTelemetry export.
 pub fn run(
     config: Config,
     sockets: mpsc::Sender<TaskSocket>,
     docker: mpsc::Sender<DockerConnection>,
+    export_problems: watch::Receiver<BTreeSet<String>>,
 ) -> LocalBoxFuture<'static, Result<()>> {
     // Box the future: otherwise the calling crate would recompile this `async fn` and everything it calls, which is
     // most of the daemon.
-    Box::pin(run_parts(config, sockets, docker))
+    Box::pin(run_parts(config, sockets, docker, export_problems))
 }
 
 async fn run_parts(
     mut config: Config,
     sockets: mpsc::Sender<TaskSocket>,
     docker: mpsc::Sender<DockerConnection>,
+    export_problems: watch::Receiver<BTreeSet<String>>,
 ) -> Result<()> {
     let _locks = lock(&config)?;
     if let Err(error) = crate::machine::raise_file_limit() {
@@ -99,6 +102,7 @@ async fn run_parts(
         builder,
         config: config.clone(),
         executor: Arc::new(executor),
+        export_problems,
         images: Arc::new(images),
         registries: Arc::new(registry_settings(&config)),
         volumes: Arc::new(volumes),

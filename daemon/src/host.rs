@@ -8,7 +8,9 @@ use rswarm_containers::executor::Executor;
 use rswarm_containers::image::{RegistrySettings, Store};
 use rswarm_containers::upload;
 use rswarm_containers::volume::VolumeStore;
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// The services of this machine that a member uses.
 #[derive(Clone)]
@@ -18,6 +20,8 @@ pub struct HostServices {
     pub builder: Builder,
     pub config: Arc<Config>,
     pub executor: Arc<Executor>,
+    /// The problems of the OpenTelemetry export.
+    pub export_problems: watch::Receiver<BTreeSet<String>>,
     pub images: Arc<Store>,
     pub registries: Arc<RegistrySettings>,
     pub volumes: Arc<VolumeStore>,

@@ -10,13 +10,14 @@ use rswarm_control::access::Caller;
 use rswarm_control::model::Identity;
 use rswarm_docker_api::{Authenticator, RemoteClients, TlsFiles, TlsPort};
 use rswarm_metrics::OtlpEndpoint;
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use tokio::runtime::Builder;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// How long a stopping daemon waits for its blocking work.
 const BLOCKING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
@@ -40,11 +41,12 @@ pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
         let result = runtime.block_on(async {
             let (docker, daemon) = (config.run_dir.join("docker.sock"), config.socket.clone());
             let metrics = serve_metrics(config.metrics_addr, daemon.clone());
-            let exported = export(otlp, daemon.clone());
+            let (report, export_problems) = watch::channel(BTreeSet::new());
+            let exported = export(otlp, daemon.clone(), report);
             let (sender, sockets) = mpsc::channel(SOCKET_QUEUE_CAPACITY);
             let (remote_sender, remote) = mpsc::channel(SOCKET_QUEUE_CAPACITY);
             tokio::select! {
-                ended = rswarm::daemon::run(config, sender, remote_sender) => ended,
+                ended = rswarm::daemon::run(config, sender, remote_sender, export_problems) => ended,
                 () = serve_docker_api(&docker, daemon.clone()) => unreachable!("never completes"),
                 () = serve_docker_api_tls(port, daemon) => unreachable!("never completes"),
                 () = serve_http_apis_to_users(remote) => unreachable!("never completes"),
@@ -162,9 +164,9 @@ fn otlp_endpoint(config: &Config) -> Result<Option<OtlpEndpoint>> {
 }
 
 /// Exports OpenTelemetry data to this endpoint, if there is one.
-async fn export(endpoint: Option<OtlpEndpoint>, daemon: PathBuf) {
+async fn export(endpoint: Option<OtlpEndpoint>, daemon: PathBuf, problems: watch::Sender<BTreeSet<String>>) {
     if let Some(endpoint) = endpoint {
-        rswarm_metrics::export_otlp(endpoint, daemon).await;
+        rswarm_metrics::export_otlp(endpoint, daemon, problems).await;
     }
     std::future::pending().await
 }

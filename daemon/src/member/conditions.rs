@@ -155,6 +155,9 @@ async fn watch_daemon(member: &Member) {
     loop {
         member.check_networking().await;
         publish(member, "apparmor", apparmor_condition(&member.host_services.executor).into_iter().collect());
+        let exports =
+            member.host_services.export_problems.borrow().iter().map(|it| export_condition(it)).collect();
+        publish(member, "otlp", exports);
         // A heartbeat delayed by a pause of this process looks like clock skew, but only in one sample.
         let skew = clock_skew_condition(clock::offset_ms());
         if skew == last_skew {
@@ -207,6 +210,11 @@ async fn watch_egress(member: &Member) {
             sleep(PROBE_INTERVAL - SLOW_INTERVAL).await;
         }
     }
+}
+
+fn export_condition(problem: &str) -> NodeCondition {
+    let fix = "check the collector, and `[otlp]` in this node's configuration";
+    NodeCondition::new(Kind::Host, format!("OTLP export: {problem}"), fix)
 }
 
 fn overlay_condition(problem: Problem) -> NodeCondition {

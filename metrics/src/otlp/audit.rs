@@ -23,12 +23,13 @@ pub(super) struct AuditCursor {
 }
 
 impl AuditCursor {
-    /// Sends the new records, if this node is the leader.
+    /// Sends the new records, if this node is the leader. Sets `loss` if some are dropped.
     pub(super) async fn export(
         &mut self,
         metrics: &Metrics,
         endpoint: &OtlpEndpoint,
         status: &pb::StatusResponse,
+        loss: &mut Option<String>,
     ) -> Result<()> {
         if !is_leader(status) {
             return Ok(());
@@ -47,7 +48,9 @@ impl AuditCursor {
         for batch in records.chunks(BATCH_MAX) {
             let mut logs = Logs::default();
             logs.add(measured::cluster_resource(status), batch.iter().map(log_record).collect());
-            endpoint.send("logs", logs.encode_to_vec()).await?;
+            if let Some(lost) = endpoint.send("logs", logs.encode_to_vec()).await? {
+                *loss = Some(format!("{lost}, including audit records"));
+            }
             self.after = batch.last().map_or(self.after, |record| record.sequence);
         }
         Ok(())

@@ -40,14 +40,21 @@ impl OtlpEndpoint {
         Ok(Self { https: HttpsClient::new()?, url: uri, headers: known })
     }
 
-    /// Sends a message. `kind` is `metrics`, `logs` or `traces`. An error means that it should be sent again; data that
-    /// the server rejects for good is dropped with a warning.
-    pub(super) async fn send(&self, kind: &str, message: Vec<u8>) -> Result<()> {
+    /// Sends a message. `kind` is `metrics`, `logs` or `traces`. An error means that it should be sent again. Returns a
+    /// description of the loss if the server has rejected the data itself, which would only happen again.
+    pub(super) async fn send(&self, kind: &str, message: Vec<u8>) -> Result<Option<String>> {
         let server = self.url.host().unwrap_or_default();
-        self.post_message(kind, message).await.with_context(|| format!("cannot export {kind} to {server}"))
+        let posted = self.post_message(kind, message).await;
+        let Some(objection) = posted.with_context(|| format!("cannot export {kind} to {server}"))? else {
+            return Ok(None);
+        };
+        tracing::warn!(kind, reason = objection.reason, "the OTLP endpoint objected to an export");
+        Ok(objection
+            .is_loss
+            .then(|| format!("{server} has rejected {kind} as invalid, so they were dropped")))
     }
 
-    async fn post_message(&self, kind: &str, message: Vec<u8>) -> Result<()> {
+    async fn post_message(&self, kind: &str, message: Vec<u8>) -> Result<Option<Objection>> {
         let mut url = self.url.clone().into_parts();
         let path = self.url.path().trim_end_matches('/');
         url.path_and_query = Some(format!("{path}/v1/{kind}").parse()?);
@@ -55,24 +62,31 @@ impl OtlpEndpoint {
         *request.headers_mut() = self.headers.clone();
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
         let response = self.https.send_request(request).await?;
-        if let Some(reason) = check_response(response.status(), response.body())? {
-            tracing::warn!(kind, reason, "the OTLP endpoint objected to an export, which is not retried");
-        }
-        Ok(())
+        check_response(response.status(), response.body())
     }
 }
 
-/// Returns the server's objection, if any. Fails for the statuses that OTLP lists under "Retryable Response Codes".
-fn check_response(status: StatusCode, body: &[u8]) -> Result<Option<String>> {
-    ensure!(!matches!(status.as_u16(), 429 | 502..=504), "the server responded with {status}");
-    if !status.is_success() {
+/// A server's complaint about the data of an export.
+struct Objection {
+    reason: String,
+    /// False for a mere warning.
+    is_loss: bool,
+}
+
+/// Fails unless the server has accepted the data or has objected to it. OTLP would also drop the data after a status
+/// such as 401 or 404, but that is a fault of the configuration, and audit records must outlast it.
+fn check_response(status: StatusCode, body: &[u8]) -> Result<Option<Objection>> {
+    if matches!(status.as_u16(), 400 | 413 | 422) {
         let ErrorResponse { message } = ErrorResponse::decode(body).unwrap_or_default();
-        return Ok(Some(format!("{status}: {message:.500}")));
+        return Ok(Some(Objection { reason: format!("{status}: {message:.500}"), is_loss: true }));
     }
+    ensure!(status.is_success(), "the server responded with {status}");
     let partial = ExportResponse::decode(body).unwrap_or_default().partial_success;
     let partial = partial.filter(|partial| *partial != PartialSuccess::default());
-    Ok(partial
-        .map(|PartialSuccess { rejected, message }| format!("{rejected} items rejected: {message:.500}")))
+    Ok(partial.map(|PartialSuccess { rejected, message }| Objection {
+        reason: format!("{rejected} items rejected: {message:.500}"),
+        is_loss: rejected > 0,
+    }))
 }
 
 #[cfg(test)]
@@ -99,17 +113,17 @@ mod tests {
     }
 
     #[test]
-    fn only_transient_failures_are_retried() {
+    fn only_data_that_is_itself_rejected_is_dropped() {
         let check = |status, body: &[u8]| check_response(StatusCode::from_u16(status).unwrap(), body);
-        assert!([429, 502, 503, 504].into_iter().all(|status| check(status, b"").is_err()));
+        assert!([302, 401, 403, 404, 429, 500, 503].into_iter().all(|status| check(status, b"").is_err()));
         for (status, body, objection) in [
             (200, "", None),
             (200, "\x0a\x00", None),
             (200, "\x0a\x07\x08\x02\x12\x03old", Some("2 items rejected: old")),
             (400, "\x08\x03\x12\x03bad", Some("400 Bad Request: bad")),
-            (404, "<html>", Some("404 Not Found: ")),
+            (413, "<html>", Some("413 Payload Too Large: ")),
         ] {
-            assert_eq!(check(status, body.as_bytes()).unwrap().as_deref(), objection);
+            assert_eq!(check(status, body.as_bytes()).unwrap().map(|it| it.reason).as_deref(), objection);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Exports metrics, events, audit records and rollouts every minute to a user-configured OpenTelemetry endpoint.
 //!
-//! Nothing is queued. After a transient failure, events and rollouts are read again from the cluster's memory, and
-//! that minute's metrics are dropped.
+//! Nothing is queued. After a failure, audit records, events and rollouts are read again from the cluster's memory, and
+//! that minute's metrics are dropped. Each signal fails by itself, because a collector may accept only some.
 
 mod audit;
 mod endpoint;
@@ -23,95 +23,130 @@ use futures_util::future::LocalBoxFuture;
 use prost::Message as _;
 use rswarm_proto::v1 as pb;
 use rswarm_system::wall_clock::now_ms;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 const EXPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay after which events and rollouts are considered complete, since Raft log entries may still be in flight.
 const SETTLE_DELAY_MS: u64 = 5_000;
+/// How long dropped data is reported.
+const LOSS_REPORT_PERIOD: Duration = Duration::from_secs(3600);
 
-/// Exports telemetry from the daemon at `daemon` to `endpoint`, until the future is dropped.
-pub fn export_otlp(endpoint: OtlpEndpoint, daemon: PathBuf) -> LocalBoxFuture<'static, ()> {
+/// Exports telemetry from the daemon at `daemon` to `endpoint`, until the future is dropped. `problems` receives the
+/// current failures and recent losses.
+pub fn export_otlp(
+    endpoint: OtlpEndpoint,
+    daemon: PathBuf,
+    problems: watch::Sender<BTreeSet<String>>,
+) -> LocalBoxFuture<'static, ()> {
     // The future is boxed, so that it is compiled here and not in the crate that awaits it.
-    Box::pin(export(endpoint, daemon))
+    Box::pin(export(endpoint, daemon, problems))
 }
 
-async fn export(endpoint: OtlpEndpoint, daemon: PathBuf) {
-    let metrics = Metrics::new(daemon);
+async fn export(endpoint: OtlpEndpoint, daemon: PathBuf, problems: watch::Sender<BTreeSet<String>>) {
     let mut rounds = interval_at(Instant::now() + EXPORT_INTERVAL, EXPORT_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut progress = ExportProgress { since_ms: now_ms(), is_failing: false };
-    let mut audit = AuditCursor::default();
+    let (metrics, audit, now) = (Metrics::new(daemon), AuditCursor::default(), now_ms());
+    let mut exporter = Exporter { metrics, endpoint, audit, events_since_ms: now, rollouts_since_ms: now };
+    let mut health = Health::default();
     loop {
         rounds.tick().await;
-        let result = export_once(&metrics, &endpoint, progress.since_ms, &mut audit).await;
-        match progress.record_result(result) {
-            Some(ExportChange::Fails(error)) => {
-                tracing::warn!(error, "OTLP export failed; retrying every minute");
-            }
-            Some(ExportChange::Works) => tracing::info!("OTLP export recovered"),
-            None => {}
+        let current = health.record(exporter.export_once().await, Instant::now());
+        let before = problems.send_replace(current.clone());
+        current.difference(&before).for_each(|problem| tracing::warn!(problem, "OTLP export failed"));
+        if current.is_empty() && !before.is_empty() {
+            tracing::info!("OTLP export recovered");
         }
     }
 }
 
-/// The start time of the events and rollouts not yet exported, and whether the last export failed.
-struct ExportProgress {
-    since_ms: u64,
-    is_failing: bool,
-}
+/// The result of exporting one signal: an error if it is to be sent again, or else the loss, if there was one.
+type Outcome = Result<Option<String>>;
 
-/// A change in export status that should be logged.
-#[derive(Debug, PartialEq, Eq)]
-enum ExportChange {
-    Fails(String),
-    Works,
-}
+/// When each kind of loss last occurred.
+#[derive(Default)]
+struct Health(BTreeMap<String, Instant>);
 
-impl ExportProgress {
-    /// Records an export's result. On success, `round` is the next export's start time; a failure keeps the old time.
-    fn record_result(&mut self, round: Result<u64>) -> Option<ExportChange> {
-        let was_failing = std::mem::replace(&mut self.is_failing, round.is_err());
-        match round {
-            Ok(next_ms) => {
-                self.since_ms = next_ms;
-                was_failing.then_some(ExportChange::Works)
+impl Health {
+    /// Records a round's outcomes, and returns the problems to report.
+    fn record(&mut self, outcomes: Vec<Outcome>, now: Instant) -> BTreeSet<String> {
+        let mut problems = BTreeSet::new();
+        for outcome in outcomes {
+            match outcome {
+                Ok(loss) => self.0.extend(loss.map(|loss| (loss, now))),
+                Err(error) => _ = problems.insert(format!("{error:#}")),
             }
-            Err(error) => (!was_failing).then(|| ExportChange::Fails(format!("{error:#}"))),
         }
+        self.0.retain(|_, at| now.duration_since(*at) < LOSS_REPORT_PERIOD);
+        problems.extend(self.0.keys().cloned());
+        problems
     }
 }
 
-/// Sends the metrics, and on the leader also the events and rollouts since `since_ms`. Returns the `since_ms` for the
-/// next export.
-async fn export_once(
-    metrics: &Metrics,
-    endpoint: &OtlpEndpoint,
-    since_ms: u64,
-    audit: &mut AuditCursor,
-) -> Result<u64> {
-    let facts = MetricsSnapshot::collect(metrics).await?;
-    endpoint.send("metrics", measured::metrics(&facts).encode_to_vec()).await?;
-    audit.export(metrics, endpoint, &facts.status).await?;
-    if !is_leader(&facts.status) {
-        // The previous leader may have sent nothing since its last round. If this node becomes the leader, some events
-        // are sent twice, but none are lost.
-        return Ok(facts.now_ms.saturating_sub(EXPORT_INTERVAL.as_millis() as u64 + SETTLE_DELAY_MS));
+/// The position of each signal that is sent again after a failure.
+struct Exporter {
+    metrics: Metrics,
+    endpoint: OtlpEndpoint,
+    audit: AuditCursor,
+    events_since_ms: u64,
+    rollouts_since_ms: u64,
+}
+
+impl Exporter {
+    /// Sends the metrics, and on the leader also the new audit records, events and rollouts.
+    async fn export_once(&mut self) -> Vec<Outcome> {
+        let facts = match MetricsSnapshot::collect(&self.metrics).await {
+            Ok(facts) => facts,
+            Err(error) => return vec![Err(error.into())],
+        };
+        let mut outcomes =
+            vec![self.endpoint.send("metrics", measured::metrics(&facts).encode_to_vec()).await];
+        let mut loss = None;
+        let audit = self.audit.export(&self.metrics, &self.endpoint, &facts.status, &mut loss).await;
+        outcomes.extend([audit.map(|()| None), Ok(loss)]);
+        if !is_leader(&facts.status) {
+            // The previous leader may have sent nothing since its last round. If this node becomes the leader, some
+            // events are sent twice, but none are lost.
+            let since_ms = facts.now_ms.saturating_sub(EXPORT_INTERVAL.as_millis() as u64 + SETTLE_DELAY_MS);
+            (self.events_since_ms, self.rollouts_since_ms) = (since_ms, since_ms);
+        } else if let Some(cluster) = &facts.cluster {
+            let until_ms = facts.now_ms.saturating_sub(SETTLE_DELAY_MS);
+            outcomes.push(self.export_events(&facts.status, until_ms).await);
+            outcomes.push(self.export_rollouts(&facts.status, &cluster.services.services, until_ms).await);
+        }
+        outcomes
     }
-    let Some(cluster) = &facts.cluster else { return Ok(since_ms) };
-    let until_ms = facts.now_ms.saturating_sub(SETTLE_DELAY_MS).max(since_ms);
-    let resource = measured::cluster_resource(&facts.status);
-    let events = events_since(metrics, since_ms, until_ms).await?;
-    if !events.is_empty() {
-        endpoint.send("logs", events::logs(resource.clone(), &events).encode_to_vec()).await?;
+
+    async fn export_events(&mut self, status: &pb::StatusResponse, until_ms: u64) -> Outcome {
+        let (until_ms, mut loss) = (until_ms.max(self.events_since_ms), None);
+        let events = events_since(&self.metrics, self.events_since_ms, until_ms).await?;
+        if !events.is_empty() {
+            let logs = events::logs(measured::cluster_resource(status), &events);
+            loss = self.endpoint.send("logs", logs.encode_to_vec()).await?;
+        }
+        self.events_since_ms = until_ms;
+        Ok(loss)
     }
-    let ended = rollouts::finished_rollouts(&cluster.services.services, &(since_ms..until_ms));
-    if !ended.is_empty() {
-        let tasks = fetch_tasks(metrics, &ended).await?;
-        endpoint.send("traces", rollouts::traces(resource, &ended, &tasks).encode_to_vec()).await?;
+
+    async fn export_rollouts(
+        &mut self,
+        status: &pb::StatusResponse,
+        services: &[pb::Service],
+        until_ms: u64,
+    ) -> Outcome {
+        let (until_ms, mut loss) = (until_ms.max(self.rollouts_since_ms), None);
+        let ended = rollouts::finished_rollouts(services, &(self.rollouts_since_ms..until_ms));
+        if !ended.is_empty() {
+            let tasks = fetch_tasks(&self.metrics, &ended).await?;
+            let traces = rollouts::traces(measured::cluster_resource(status), &ended, &tasks);
+            loss = self.endpoint.send("traces", traces.encode_to_vec()).await?;
+        }
+        self.rollouts_since_ms = until_ms;
+        Ok(loss)
     }
-    Ok(until_ms)
 }
 
 /// Fetches these services' tasks with their histories, which the task list used for metrics omits.

@@ -1,7 +1,7 @@
 //! Tests the OTLP requests for the small cluster that the other metrics tests use.
 
 use super::messages::{Attribute, Metric, Point, Resource};
-use super::{ExportChange, ExportProgress, events, measured, rollouts};
+use super::{Health, LOSS_REPORT_PERIOD, events, measured, rollouts};
 use crate::tests::facts;
 use expect_test::expect;
 use rswarm_control::{ServiceId, TaskId};
@@ -129,17 +129,13 @@ fn a_rollout_is_one_trace_with_its_tasks() {
 }
 
 #[test]
-fn an_unresponsive_endpoint_is_reported_once_and_gets_everything_later() {
-    let mut progress = ExportProgress { since_ms: 5, is_failing: false };
-    assert_eq!(progress.record_result(Ok(10)), None);
-    let failure = || Err(anyhow::anyhow!("no answer"));
-    assert_eq!(progress.record_result(failure()), Some(ExportChange::Fails("no answer".into())));
-    for _ in 0..60 {
-        assert_eq!(progress.record_result(failure()), None);
-    }
-    assert_eq!(progress.since_ms, 10);
-    assert_eq!(progress.record_result(Ok(70)), Some(ExportChange::Works));
-    assert_eq!((progress.record_result(Ok(80)), progress.since_ms), (None, 80));
+fn a_failure_is_reported_while_it_lasts_and_a_loss_for_an_hour() {
+    let (mut health, start) = (Health::default(), tokio::time::Instant::now());
+    let mut record = |outcomes, at| Vec::from_iter(health.record(outcomes, at));
+    let failure = || Err(anyhow::anyhow!("401"));
+    assert_eq!(record(vec![failure(), failure(), Ok(Some("dropped".into()))], start), ["401", "dropped"]);
+    assert_eq!(record(vec![Ok(None)], start + LOSS_REPORT_PERIOD / 2), ["dropped"]);
+    assert_eq!(record(vec![Ok(None)], start + LOSS_REPORT_PERIOD), [""; 0]);
 }
 
 #[test]
