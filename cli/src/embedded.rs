@@ -72,8 +72,10 @@ async fn wait_for_drain(
     places: &[pb::rehearsal::Place],
 ) -> Result<()> {
     let (began, mut progress, mut retries) = (Instant::now(), cx.new_progress(), Retries::default());
-    let leaves =
-        |task: &pb::Remaining| places.iter().any(|it| it.name == task.name && it.fate() != Fate::Stays);
+    // The name of a canary task has a suffix.
+    let changed = places.iter().filter(|it| it.fate() != Fate::Stays);
+    let changed = BTreeSet::from_iter(changed.filter_map(|it| it.name.split(' ').next()));
+    let leaves = |task: &pb::Remaining| changed.contains(task.name.as_str());
     let remaining = loop {
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         let mut tasks = match client.control.list_nodes(pb::ListNodesRequest {}).await {

@@ -55,6 +55,7 @@ impl Restart {
             let updated = send(&mut client, service, &spec)
                 .await
                 .with_context(|| format!("cannot restart `{name}`"))?;
+            cx.print_warnings(&updated.warnings)?;
             writeln!(cx.out, "{name}")?;
             awaited.push(WaitTarget::for_update(name, updated.version, updated.revision));
         }

@@ -70,6 +70,7 @@ pub mod huge_pages;
 pub mod ids;
 pub mod image_access;
 pub mod images;
+pub mod interpreted_secrets;
 pub mod level;
 pub mod liveness;
 pub mod load;
@@ -116,7 +117,7 @@ pub use control_loop::{ControlLoop, tick};
 pub use ids::{ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
 pub use liveness::Heartbeats;
 pub use plan::Plan;
-pub use service_warnings::{cron_job_warnings, service_warnings};
+pub use service_warnings::{canary_only_warning, cron_job_warnings, service_warnings};
 pub use state::events;
 pub use state::{
     ApplyResult, Change, NewTask, Proposal, Report, RequestCache, RequestId, Rollback, Snapshot,

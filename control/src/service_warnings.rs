@@ -1,7 +1,7 @@
 //! The warnings that users get when they create or update a service, regardless of the client.
 
 use crate::ids::ServiceId;
-use crate::model::{Availability, Node};
+use crate::model::{Availability, Node, Service};
 use crate::state::State;
 use crate::{
     api_programs, conditions, host_network, orchestrator, route_status, unschedulable, volumes, writers,
@@ -25,6 +25,7 @@ pub fn service_warnings(state: &State, service: ServiceId) -> Vec<String> {
     );
     warnings.extend(paused_nodes_warning(state, service));
     warnings.extend(state.service(service).into_iter().flat_map(|it| crate::canary::warnings(state, it)));
+    warnings.extend(state.service(service).and_then(|it| canary_only_warning(it)));
     warnings.extend(route_status::service_warnings(state, service));
     warnings.extend(state.service(service).into_iter().flat_map(|it| crate::namespaces::warnings(state, it)));
     warnings
@@ -64,6 +65,17 @@ pub(crate) fn paused_nodes_warning(state: &State, id: ServiceId) -> Option<Strin
             "{name} is not updated on paused nodes ({nodes}) until you run `rswarm node uncordon` for them"
         )
     })
+}
+
+/// A warning if the latest change, such as a restart, was made during a canary and so does not reach the stable tasks.
+pub fn canary_only_warning(service: &Service) -> Option<String> {
+    service.active_canary()?;
+    service.previous.last().filter(|it| it.unpromoted && it.spec.task != service.spec.task)?;
+    let name = &service.spec.name;
+    Some(format!(
+        "{name} has a canary in progress, so this reaches only its canary tasks; the stable tasks keep running \
+         until the canary is promoted, as by `rswarm service promote {name}`"
+    ))
 }
 
 /// Warnings about ports that are bound to an address that no node seems to have.

@@ -88,6 +88,7 @@ impl Update {
                 declaration.owner
             )])?;
         }
+        cx.print_warnings(&updated.warnings)?;
         writeln!(cx.out, "{name}")?;
         cx.out.flush()?;
         if !updated.changed {

@@ -241,6 +241,7 @@ fn placement_outcome(placement: &Place) -> &'static str {
         Fate::Replaced if placement.before == placement.after => "is replaced in place",
         Fate::Replaced => "moves",
         Fate::Stops => "stops",
+        Fate::Updated => "is updated without a restart",
         Fate::Unspecified => "",
     }
 }

@@ -1,7 +1,7 @@
 //! Starts, escalates and resolves the alerts of one receiver.
 
 use super::hash;
-use super::observation::{Observation, family, is_wanted};
+use super::observation::{Observation, family, is_wanted, may_recur};
 use super::retry::{Backoff, DeliveryError};
 use crate::model::{AlertEvent, AlertOutbox, AlertReceiver};
 use crate::problems::Kind;
@@ -145,8 +145,9 @@ fn differences(
     for (key, events) in &overflow {
         changes.extend(summarize(events).filter(|it| is_worse(key, it)).map(|it| (key.clone(), Some(it))));
     }
-    let is_gone = |key: &&String| !observed.candidates.contains_key(*key) && !overflow.contains_key(*key);
-    changes.extend(firing.keys().filter(is_gone).map(|key| (key.clone(), None)));
+    let is_gone = |key: &String| !observed.candidates.contains_key(key) && !overflow.contains_key(key);
+    let resolved = firing.iter().filter(|(key, event)| is_gone(key) && !may_recur(state, key, event, now));
+    changes.extend(resolved.map(|(key, _)| (key.clone(), None)));
     changes
 }
 

@@ -1,7 +1,7 @@
 //! Turns problems into the candidates for alerts, and selects those that a receiver gets.
 
 use crate::model::{AlertEvent, AlertReceiver, AlertSilence};
-use crate::problems::{Kind, ObjectType, Problem};
+use crate::problems::{Kind, ObjectType, Problem, is_recovering};
 use crate::state::State;
 use crate::time::Timestamp;
 use std::collections::BTreeMap;
@@ -58,6 +58,14 @@ fn one_line(text: &str, bytes_max: usize) -> String {
 /// An unresponsive node that is marked down escalates its alert, instead of resolving it and starting another.
 pub(super) fn family(kind: &str) -> &str {
     if kind == Kind::NodeSilent.word() { Kind::NodeLost.word() } else { kind }
+}
+
+/// Whether a firing alert stays although its problem is absent, because the service's tasks may be about to fail again.
+pub(super) fn may_recur(state: &State, key: &str, event: &AlertEvent, now: Timestamp) -> bool {
+    matches!(Kind::of(&event.kind), Some(Kind::CrashLoop | Kind::Unhealthy))
+        && state.service_by_name(&event.object).is_some_and(|service| {
+            key.ends_with(&service.id.to_string()) && is_recovering(state, service.id, now)
+        })
 }
 
 /// Whether an alert may start or escalate.

@@ -288,3 +288,30 @@ fn every_event_arrives_in_order_with_one_id_despite_leader_changes_and_failures(
     }
     assert!(duplicates > 0);
 }
+
+#[test]
+fn a_slow_crash_loop_resolves_only_once_a_task_is_stable_or_its_service_is_gone() {
+    use crate::model::Observed;
+    let mut world = World::new();
+    let web = world.testbed.service(spec("web", 1));
+    world.testbed.settle();
+    let observe = |world: &mut World, seconds| {
+        let mut problems = collect_problems(&world.testbed.state, world.testbed.now);
+        problems.retain(|it| it.kind == Kind::CrashLoop);
+        world.run(seconds, &problems)
+    };
+    let crash_and_run = |world: &mut World, seconds| {
+        world.testbed.report(world.testbed.tasks(web).last().unwrap().id, Observed::Failed);
+        world.testbed.tick();
+        let down = observe(world, 20);
+        (0..3).for_each(|_| world.testbed.settle());
+        assert!(world.testbed.tasks(web).last().unwrap().is_serving());
+        [down, observe(world, seconds)].concat()
+    };
+    let sent = [120, 120].map(|seconds| crash_and_run(&mut world, seconds)).concat();
+    assert_eq!(sent, ["web outage"]);
+    assert_eq!(observe(&mut world, 200), ["web resolved"]);
+    assert_eq!(crash_and_run(&mut world, 60), ["web outage"]);
+    world.testbed.submit(&Request::RemoveService { service: "web".into() }).unwrap();
+    assert_eq!(observe(&mut world, 15), ["web resolved"]);
+}

@@ -86,9 +86,12 @@ impl Issuer<'_> {
     pub fn id(self, state: &State) -> String {
         match self {
             Self::Acme(acme) => acme.server.clone(),
-            Self::Internal => {
-                format!("internal:{}", internal_ca(state).map(|root| root.id.to_string()).unwrap_or_default())
-            }
+            // A new version of the secret is another root.
+            Self::Internal => match internal_ca(state).map(|root| (root.id, root.current_version().0)) {
+                None => "internal:".into(),
+                Some((id, 1)) => format!("internal:{id}"),
+                Some((id, version)) => format!("internal:{id}:{version}"),
+            },
         }
     }
 }

@@ -10,6 +10,7 @@ pub mod difference;
 mod new_names;
 mod scheduled;
 mod simulation;
+mod slots;
 mod warnings;
 
 pub use warnings::request_warnings;
@@ -18,7 +19,7 @@ use crate::access::Caller;
 use crate::admission::{Rejection, Request, RequestResult, admit_as};
 use crate::convergence;
 use crate::ids::{NodeId, ServiceId};
-use crate::model::{Meta, Mode, Network, Node, Resources, ServiceSpec, Task, namespace_of};
+use crate::model::{Meta, Mode, Network, Node, Resources, ServiceSpec, namespace_of};
 use crate::state::State;
 use crate::time::Timestamp;
 use difference::Difference;
@@ -34,7 +35,7 @@ pub struct DryRunOutcome {
     pub differences: Vec<Difference>,
     /// The same differences in human-readable form, object by object.
     pub changes: Vec<changes::ObjectChange>,
-    /// The nodes of all tasks of the affected services, slot by slot.
+    /// The slots of the affected services, except those that would change in the same way without the request.
     pub placements: Vec<SlotPlacement>,
     /// The highest reservations during the change, for each node on which they change.
     pub peak_reservations: Vec<PeakReservation>,
@@ -47,7 +48,7 @@ pub struct DryRunOutcome {
 /// The node of a slot before and after the request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SlotPlacement {
-    /// The slot's name: `web.1`.
+    /// The slot's name: `web.1`, or `web.1 (canary)` for the canary task beside it.
     pub name: String,
     /// The node before; empty if there was none.
     pub node_before: String,
@@ -64,12 +65,14 @@ pub struct SlotPlacement {
 pub enum SlotChange {
     /// The task stays as it is.
     Stays,
-    /// The slot was empty and gets a task.
+    /// The slot was empty or its task had no node, and it gets a task.
     Starts,
     /// The task is replaced by another.
     Replaced,
     /// The task stops without a successor.
     Stops,
+    /// The task keeps running with new settings or files.
+    Updated,
 }
 
 /// The peak resource reservations on a node during a dry run.
@@ -116,23 +119,26 @@ pub fn simulate_as(
         let name = name.or_else(|| state.tasks_of(*id).next().map(|task| &task.service_name));
         name.is_some_and(|name| caller.role_in(namespace_of(name)).is_some())
     });
-    // Changes that would happen without the request are left out.
-    let is_requested = |id: &ServiceId| comparable_spec(state, *id) != comparable_spec(&requested, *id);
-    if !affected.iter().all(is_requested) {
-        let mut without = Simulation::new(state, now);
+    let mut without = Simulation::new(state, now);
+    if !affected.is_empty() {
         without.run_to_completion();
-        affected.retain(|id| {
-            is_requested(id)
-                || slot_placements(state, without.state(), *id) != slot_placements(state, end, *id)
-        });
     }
+    let states = slots::States { before: state, requested: &requested, end, without: without.state() };
+    let mut placements = Vec::new();
+    affected.retain(|id| {
+        let slots = states.placements(*id);
+        let is_affected = comparable_spec(state, *id) != comparable_spec(&requested, *id)
+            || slots.iter().any(|slot| slot.change != SlotChange::Stays);
+        placements.extend(slots.into_iter().filter(|_| is_affected));
+        is_affected
+    });
     let settled = finished && affected.iter().all(|service| is_settled(end, *service));
     let differences =
         new_names::replace_ids_with_names(state, &requested, spec_differences(state, &requested));
     let outcome = DryRunOutcome {
         changes: changes::object_changes(state, &requested, &differences),
         differences,
-        placements: affected.iter().flat_map(|service| slot_placements(state, end, *service)).collect(),
+        placements,
         peak_reservations: simulation.peak_reservations(),
         min_duration: simulation.elapsed(),
         converges: settled,
@@ -153,6 +159,9 @@ impl DryRunOutcome {
             let name = &placement.name;
             let on = |node: &str| if node.is_empty() { "no node".to_owned() } else { node.to_owned() };
             let Some(planned) = then.get(name.as_str()) else {
+                if placement.change == SlotChange::Stays {
+                    continue;
+                }
                 return Some(format!("{name} would be affected, but is not in the plan"));
             };
             if planned.node_after != placement.node_after {
@@ -169,7 +178,10 @@ impl DryRunOutcome {
                     on(&planned.node_before)
                 ));
             }
-            if planned.change != placement.change {
+            // The plans of earlier versions list a task that is updated in place as one that stays.
+            let is_same_task =
+                [*planned, placement].map(|it| matches!(it.change, SlotChange::Stays | SlotChange::Updated));
+            if planned.change != placement.change && is_same_task != [true; 2] {
                 return Some(format!(
                     "{name}: the planned change is {:?}, but it would now be {:?}",
                     planned.change, placement.change
@@ -177,7 +189,8 @@ impl DryRunOutcome {
             }
         }
         let names: BTreeSet<&str> = now.placements.iter().map(|placement| placement.name.as_str()).collect();
-        let gone = self.placements.iter().find(|placement| !names.contains(placement.name.as_str()))?;
+        let mut changed = self.placements.iter().filter(|placement| placement.change != SlotChange::Stays);
+        let gone = changed.find(|placement| !names.contains(placement.name.as_str()))?;
         Some(format!("{} would no longer be affected", gone.name))
     }
 }
@@ -293,56 +306,6 @@ fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
         }
     }
     all
-}
-
-/// The node of each of a service's slots, before and after the request.
-fn slot_placements(before: &State, after: &State, service: ServiceId) -> Vec<SlotPlacement> {
-    let (old, new) = (slot_tasks(before, service), slot_tasks(after, service));
-    let mut slots: BTreeSet<_> = old.keys().collect();
-    slots.extend(new.keys());
-    let host = |state: &State, task: Option<&Arc<Task>>| {
-        let node = task.and_then(|task| task.node);
-        node.map_or(String::new(), |node| {
-            state.node(node).map_or_else(|| node.to_string(), |node| node.hostname.clone())
-        })
-    };
-    let placement = |slot| {
-        let (was, is) = (old.get(slot), new.get(slot));
-        let id = |task: Option<&Arc<Task>>| task.map(|task| task.id);
-        let fate = match (id(was), id(is)) {
-            (Some(was), Some(is)) if was == is => SlotChange::Stays,
-            (Some(_), Some(_)) => SlotChange::Replaced,
-            (None, _) => SlotChange::Starts,
-            (Some(_), None) => SlotChange::Stops,
-        };
-        let name = is.or(was).map_or(String::new(), |task| task.name());
-        let note = is.filter(|task| task.node.is_none()).map_or(String::new(), |task| task.note.clone());
-        SlotPlacement {
-            name,
-            node_before: host(before, was),
-            node_after: host(after, is),
-            change: fate,
-            pending_reason: note,
-        }
-    };
-    let mut keyed_placements: Vec<(_, SlotPlacement)> =
-        slots.into_iter().map(|slot| (*slot, placement(slot))).collect();
-    keyed_placements.sort_by_key(|(slot, _)| *slot);
-    keyed_placements.into_iter().map(|(_, placement)| placement).collect()
-}
-
-/// The task that fills each slot of a service, or will fill it.
-fn slot_tasks(state: &State, service: ServiceId) -> BTreeMap<crate::model::Slot, Arc<Task>> {
-    let mut slot_tasks: BTreeMap<_, Arc<Task>> = BTreeMap::new();
-    let wanted = |task: &&Arc<Task>| task.is_live() && task.is_wanted() && !state.is_lost(task);
-    for task in state.tasks_of(service).filter(wanted) {
-        let rank = |task: &Task| (task.observed, task.meta.number);
-        match slot_tasks.get(&task.slot) {
-            Some(other) if rank(other) >= rank(task) => {}
-            _ => drop(slot_tasks.insert(task.slot, task.clone())),
-        }
-    }
-    slot_tasks
 }
 
 fn node_reservations(state: &State, node: NodeId) -> Resources {

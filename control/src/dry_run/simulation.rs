@@ -34,6 +34,8 @@ pub(super) struct Simulation {
     dependency_rounds: usize,
     /// Services whose tasks have changed.
     changed_services: BTreeSet<ServiceId>,
+    /// Services whose canary had begun before the simulation.
+    earlier_canaries: BTreeSet<ServiceId>,
     /// The initial and the highest reservations on nodes that were affected.
     peak_reservations: BTreeMap<NodeId, (Resources, Resources)>,
 }
@@ -56,6 +58,11 @@ impl Simulation {
             control_loop: ControlLoop::default(),
             dependency_rounds: 0,
             changed_services: BTreeSet::new(),
+            earlier_canaries: state
+                .services()
+                .filter(|it| it.active_canary().is_some())
+                .map(|it| it.id)
+                .collect(),
             peak_reservations: BTreeMap::new(),
         }
     }
@@ -150,7 +157,7 @@ impl Simulation {
     /// Assumes that a canary which starts during the dry run passes. Returns whether one was promoted.
     fn promote_canary(&mut self) -> bool {
         let promotion =
-            self.state.services().filter(|it| it.version_since >= self.started_at).find_map(|service| {
+            self.state.services().filter(|it| !self.earlier_canaries.contains(&it.id)).find_map(|service| {
                 let canary = service.active_canary()?;
                 let at = canary.due_at().or(canary.ready_at)?.max(self.now);
                 Some((at, orchestrator::canary::promotion(service, at)?))

@@ -202,3 +202,70 @@ fn a_plan_of_an_earlier_version_lacks_only_the_defaults_of_new_fields() {
     let update = [added("labels.a", "\"b\"")];
     assert!(describe_mismatch(&update, &[update[0].clone(), added("init", "false")]).is_some());
 }
+
+fn changed_slots(testbed: &Testbed, request: &Request) -> Vec<String> {
+    let (outcome, _) = simulate(&testbed.state, request, testbed.now).expect("valid");
+    message(&outcome).into_iter().filter(|line| !line.ends_with("Stays")).collect()
+}
+
+fn set_availability(node: &str, availability: Availability) -> Request {
+    Request::UpdateNode(NodeUpdate {
+        node: node.into(),
+        availability: Some(availability),
+        ..NodeUpdate::default()
+    })
+}
+
+#[test]
+fn a_plan_lists_the_pending_tasks_that_get_a_node() {
+    let mut testbed = testbed(1, 64);
+    testbed.submit(&set_availability("n1", Availability::Drain)).expect("a member");
+    testbed.service(spec("web", 1));
+    run(&mut testbed);
+    assert_eq!(changed_slots(&testbed, &set_availability("n1", Availability::Active)), ["web.1 →n1 Starts"]);
+}
+
+#[test]
+fn a_plan_omits_a_restart_that_is_due_anyway_unless_it_changes_the_task() {
+    let mut testbed = testbed(1, 64);
+    let web = testbed.service(spec("web", 2));
+    run(&mut testbed);
+    let scale = Request::ScaleService { service: "web".into(), replicas: 3 };
+    let (planned, _) = simulate(&testbed.state, &scale, testbed.now).expect("valid");
+    testbed.report(testbed.tasks(web)[0].id, crate::model::Observed::Failed);
+    assert_eq!(changed_slots(&testbed, &scale), ["web.3 →n1 Starts"]);
+    let (now, _) = simulate(&testbed.state, &scale, testbed.now).expect("valid");
+    assert_eq!((planned.describe_drift(&now), now.describe_drift(&planned)), (None, None));
+
+    let mut spec = testbed.state.service(web).expect("it exists").spec.clone();
+    Arc::make_mut(&mut spec.task).force += 1;
+    let restart = Request::UpdateService { service: "web".into(), version: None, spec, networks: vec![] };
+    assert_eq!(changed_slots(&testbed, &restart), ["web.1 →n1 Starts", "web.2 n1→n1 Replaced"]);
+}
+
+#[test]
+fn a_drain_during_an_update_lists_only_the_tasks_that_it_moves() {
+    let mut testbed = testbed(3, 64);
+    let web = testbed.service(spec("web", 3));
+    run(&mut testbed);
+    let spec = testbed.state.service(web).expect("it exists").spec.clone();
+    testbed.update(with_task(spec, |task| task.containers[0].image = "demo:2".into()));
+    let changed = changed_slots(&testbed, &set_availability("n3", Availability::Drain));
+    assert!(changed.len() == 1 && changed[0].contains(" n3→"), "{changed:?}");
+}
+
+#[test]
+fn a_plan_lists_the_tasks_that_get_a_new_file_without_a_restart() {
+    use crate::model::{ContentFile, ContentKind, ContentSpec, OnChange};
+    let mut testbed = crate::testing::testbed();
+    let (kind, name, payload) = (ContentKind::Config, "settings".to_owned(), testbed.payload(b"1"));
+    let config = ContentSpec { kind, name: name.clone(), payload, ..ContentSpec::default() };
+    testbed.submit(&Request::CreateContent(config)).expect("valid");
+    let file =
+        ContentFile { name: name.clone(), mode: 0o444, on_change: OnChange::Nothing, ..Default::default() };
+    testbed.service(with_task(spec("web", 1), |task| task.containers[0].options.configs = vec![file]));
+    run(&mut testbed);
+    let payload = Some(testbed.payload(b"2"));
+    let update = Request::UpdateContent { kind, content: name, version: None, labels: None, payload };
+    assert_eq!(changed_slots(&testbed, &update), ["web.1 n1→n1 Updated"]);
+}

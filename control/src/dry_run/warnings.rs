@@ -2,7 +2,7 @@
 
 use super::simulation::Simulation;
 use crate::admission::{DeclaredSet, Request, admit, set_warnings};
-use crate::model::Availability;
+use crate::model::{Availability, Task};
 use crate::orchestrator::is_held_by_budget;
 use crate::service_warnings;
 use crate::state::{Proposal, State};
@@ -35,20 +35,31 @@ pub fn request_warnings(state: &State, request: &Request, now: Timestamp) -> Vec
         .collect()
 }
 
-/// Names the tasks that disruption budgets keep on a node that the request drains.
+/// Names the tasks that disruption budgets keep on a node that the request drains, and the runs of cron jobs that it
+/// interrupts, which plans do not list.
 fn drain_warnings(before: &State, requested: &State, now: Timestamp) -> Vec<String> {
     let mut drained = requested.nodes().filter(|it| it.availability == Availability::Drain);
     let node =
         drained.find(|node| before.node(node.id).is_some_and(|it| it.availability != node.availability));
     let has_budget =
         requested.services().any(|it| it.spec.scheduling.is_some_and(|it| it.max_disrupted != 0));
-    let Some(node) = node.filter(|_| has_budget) else { return Vec::new() };
+    let Some(node) = node else { return Vec::new() };
+    let is_active = |task: &Task| task.is_live() && task.is_wanted();
+    let runs = Vec::from_iter(
+        requested.tasks_on(node.id).filter(|it| is_active(it) && super::is_run(requested, it.service)),
+    );
+    if !has_budget && runs.is_empty() {
+        return Vec::new();
+    }
     let mut simulation = Simulation::new(requested, now);
     simulation.run_to_completion();
     let (end, host) = (simulation.state(), &node.hostname);
-    end.tasks_on(node.id)
-        .filter(|task| task.is_live() && task.is_wanted() && is_held_by_budget(end, task))
-        .map(|task| format!("{} stays on {host} until --max-disrupted allows it to stop", task.name()))
+    let held = end.tasks_on(node.id).filter(|task| is_active(task) && is_held_by_budget(end, task));
+    let interrupted = runs.into_iter().filter(|task| !end.task(task.id).is_some_and(|it| is_active(it)));
+    held.map(|task| format!("{} stays on {host} until --max-disrupted allows it to stop", task.name()))
+        .chain(
+            interrupted.map(|task| format!("{}, a cron job's task on {host}, is interrupted", task.name())),
+        )
         .collect()
 }
 

@@ -2,6 +2,7 @@
 //! only sees their validity periods.
 
 use super::{Kind, ObjectType, Problem, Severity, Subject};
+use crate::certificates::{Issuer, issuer_for_host};
 use crate::model::HostCertificate;
 use crate::route_status::HostsCertificate;
 use crate::state::State;
@@ -90,12 +91,12 @@ pub fn unusable_certificate_problem(secret: &str, reason: &str) -> Problem {
 /// How long a failure is still reported after its retry was due. A host whose route was removed is never retried.
 const FAILURE_RETENTION: Duration = Duration::from_secs(3600);
 
-/// Reports ACME certificates that could not be obtained or renewed.
-pub(super) fn acme_problems(state: &State, now: Timestamp) -> impl Iterator<Item = Problem> {
-    let is_ordering = state.cluster().is_some_and(|cluster| cluster.settings.acme.is_some());
+/// Reports certificates that could not be obtained or renewed.
+pub(super) fn issuance_problems(state: &State, now: Timestamp) -> impl Iterator<Item = Problem> {
+    let has_acme = state.cluster().is_some_and(|cluster| cluster.settings.acme.is_some());
     state
         .certificates()
-        .filter(move |_| is_ordering)
+        .filter(move |it| has_acme || issuer_for_host(state, &it.host) == Some(Issuer::Internal))
         .filter_map(move |certificate| order_failure_problem(state, certificate, now))
 }
 

@@ -31,6 +31,7 @@ pub use certificates::{expiry_problem, unusable_certificate_problem, user_certif
 pub use hosts::{condition_problem, subnet_overlaps};
 pub use namespaces::rule_warnings;
 pub use routes::route_problems;
+pub(crate) use slots::is_recovering;
 use std::collections::BTreeMap;
 pub(crate) use syncs::sync_problems;
 
@@ -59,7 +60,7 @@ named_enum! {
     ObjectType {
         /// A volume, or its backups.
         Volume = "volume",
-        /// A secret with a certificate.
+        /// A secret that rswarm itself reads.
         Secret = "secret",
         /// A Kubernetes object.
         Manifest = "manifest",
@@ -176,7 +177,7 @@ pub fn collect_problems(state: &State, now: Timestamp) -> Vec<Problem> {
     found.extend(volumes::all_volume_problems(state));
     found.extend(backups::backup_problems(state, now));
     found.extend(state.syncs().flat_map(|sync| sync_problems(state, sync, now)));
-    found.extend(certificates::acme_problems(state, now));
+    found.extend(certificates::issuance_problems(state, now));
     found.extend(state.services().filter_map(|service| {
         let name = &service.spec.name;
         Some(Problem {

@@ -47,6 +47,9 @@ fn service_problems(inspector: &SlotInspector<'_>, service: &Service) -> Vec<Pro
     if let Some(problem) = job_deadline_problem(inspector.state, service) {
         by_kind = BTreeMap::from([(problem.kind, vec![problem])]);
     }
+    if by_kind.is_empty() {
+        return Vec::new();
+    }
     let progress = convergence::service_progress(inspector.state, service.id);
     let running = progress.map_or(0, |progress| progress.running as usize);
     let severity = if running == 0 && down > 0 && !is_job { Severity::Outage } else { Severity::Degraded };

@@ -22,6 +22,16 @@ const CRASH_LOOP_THRESHOLD: (usize, Duration) = (3, Duration::from_secs(600));
 /// Startup time after which a task is reported as slow.
 const SLOW_START_THRESHOLD: Duration = Duration::from_secs(60);
 
+/// Whether a service has a task or container that follows a failure and has not yet run for long enough to count as
+/// recovered. A slow crash loop has no problem between its first few exits.
+pub(crate) fn is_recovering(state: &State, service: ServiceId, now: Timestamp) -> bool {
+    state.tasks_of(service).filter(|task| task.is_live() && task.is_wanted()).any(|task| {
+        let started_at = task.status.running_at.unwrap_or(task.meta.created_at.max(task.start_at));
+        let restarted_at = task.status.last_restart_at.or((task.failures > 0).then_some(started_at));
+        restarted_at.is_some_and(|at| now.since(at) < STABLE_UPTIME)
+    })
+}
+
 /// The problem of one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SlotProblem {

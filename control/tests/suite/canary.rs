@@ -331,3 +331,31 @@ fn a_canary_that_cannot_work_is_rejected() {
     }
     assert_eq!(web.service().revision, 1);
 }
+
+#[test]
+fn plans_during_a_canary_tell_its_tasks_from_the_stable_ones() {
+    use rswarm_control::dry_run::{SlotChange, request_warnings, simulate};
+    let mut web = Web::routed();
+    web.start("image=v2", TENTH);
+    let (state, now, service) = (&web.0.state, web.0.now, || "web".to_owned());
+    let changed = |request: &Request| {
+        let slots = simulate(state, request, now).unwrap().0.placements.into_iter();
+        let slots = slots.filter(|it| it.change != SlotChange::Stays);
+        Vec::from_iter(slots.map(|it| format!("{} {:?}", it.name, it.change))).join(", ")
+    };
+    let promote = Request::PromoteCanary { service: service() };
+    assert_eq!(changed(&promote), "web.1 Replaced, web.2 Replaced, web.3 Replaced");
+    assert_eq!(changed(&Request::RollbackService { service: service(), to: None }), "web.1 (canary) Stops");
+
+    let stable = web.serving()[0].node.unwrap().to_string();
+    let (node, availability) = (stable, Some(Availability::Drain));
+    let drain = rswarm_control::admission::NodeUpdate { node, availability, ..Default::default() };
+    assert!(changed(&Request::UpdateNode(drain)).contains("web.1 Replaced"));
+
+    let mut spec = web.service().spec.clone();
+    Arc::make_mut(&mut spec.task).force += 1;
+    let restart = Request::UpdateService { service: service(), version: None, spec, networks: Vec::new() };
+    assert_eq!(changed(&restart), "web.1 (canary) Replaced");
+    assert!(request_warnings(state, &restart, now).concat().contains("only its canary tasks"));
+    assert!(!rswarm_control::service_warnings(state, web.service().id).concat().contains("only its canary"));
+}

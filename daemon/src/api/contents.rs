@@ -1,10 +1,10 @@
 //! Handles requests about secrets, configs and registry credentials.
 
 use super::control::{Control, is_repeated, rejected, request_id};
-use rswarm_control::ContentId;
 use rswarm_control::admission::{ContentSpec, Request as AdmissionRequest, RequestResult, find_content};
 use rswarm_control::model::{Content, ContentKind, RedactedBytes};
 use rswarm_control::state::State;
+use rswarm_control::{ContentId, canary_only_warning};
 use rswarm_proto::v1 as pb;
 use std::sync::Arc;
 use tonic::{Request, Status};
@@ -99,7 +99,8 @@ pub(super) fn update_content_response(
     let version = |state: &State| state.content(content).map(|content| content.meta.version);
     let revision = |state: &State, id| state.service(id).map(|service| service.revision);
     let users = after.services().filter(|service| service.spec.uses_content(content));
-    let services = users.filter(|service| revision(before, service.id) != revision(after, service.id));
+    let services =
+        Vec::from_iter(users.filter(|service| revision(before, service.id) != revision(after, service.id)));
     let cron_jobs = after.cron_jobs().filter(|cron| {
         cron.job.uses_content(content) && before.cron_job(&cron.name).is_some_and(|old| old.job != cron.job)
     });
@@ -107,7 +108,8 @@ pub(super) fn update_content_response(
         cron_jobs: cron_jobs.map(|cron| cron.name.clone()).collect(),
         id: content.to_string(),
         changed: version(before) != version(after),
-        services: services.map(|service| service.spec.name.clone()).collect(),
+        services: services.iter().map(|service| service.spec.name.clone()).collect(),
+        warnings: services.iter().filter_map(|service| canary_only_warning(service)).collect(),
     }
 }
 

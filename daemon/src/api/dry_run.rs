@@ -7,7 +7,7 @@ use prost::Message;
 use rswarm_control::PayloadId;
 use rswarm_control::access::{Action, Caller};
 use rswarm_control::admission::{
-    DeclaredSet, Request as AdmissionRequest, RequestResult, authorize, find_content, find_release,
+    DeclaredSet, Request as AdmissionRequest, RequestResult, admit_as, authorize, find_content, find_release,
     find_service,
 };
 use rswarm_control::dry_run::{self, DryRunOutcome, simulate_as};
@@ -332,7 +332,10 @@ async fn run_simulation(
     operation: AdmissionRequest,
 ) -> Result<(DryRunOutcome, RequestResult), Status> {
     let played = crate::background::spawn_blocking(move || {
-        simulate_as(&decision_inputs.state, &caller, &operation, decision_inputs.now)
+        let (state, now) = (&decision_inputs.state, decision_inputs.now);
+        let (changes, _) = admit_as(state, &caller, None, &operation, now)?;
+        crate::interpreted_secrets::check(state, &changes, now)?;
+        simulate_as(state, &caller, &operation, now)
     })
     .await;
     played.map_err(|error| Status::internal(format!("the dry run failed: {error}")))?.map_err(rejected)

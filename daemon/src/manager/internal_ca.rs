@@ -3,7 +3,8 @@
 
 use super::cluster::Cluster;
 use crate::clock;
-use anyhow::{Context as _, Result, bail};
+use crate::identity::ca;
+use anyhow::{Context as _, Result, bail, ensure};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, GeneralSubtree,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints,
@@ -12,6 +13,7 @@ use rswarm_control::admission::{ContentSpec, Request, RequestResult};
 use rswarm_control::certificates::{self, INTERNAL_CA_SECRET, PRIVATE_DOMAINS};
 use rswarm_control::model::{ContentKind, RedactedBytes};
 use std::time::{Duration, UNIX_EPOCH};
+use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const ROOT_DAYS: u32 = 20 * 365;
@@ -40,11 +42,31 @@ impl InternalRootCa {
         let state = cluster.state();
         let payload =
             certificates::internal_ca(&state).and_then(|it| state.payload(it.current_version().1.payload));
-        let pem = payload.and_then(|payload| str::from_utf8(&payload.bytes.0).ok());
-        let at = pem.and_then(|pem| Some(pem.split_at(pem.find(KEY_BEGIN)?)));
-        let (cert, key) =
-            at.with_context(|| format!("secret {INTERNAL_CA_SECRET} is not a certificate and a PKCS#8 key"))?;
-        Ok(Self { cert_pem: cert.to_owned(), key_pem: key.to_owned() })
+        Self::parse(payload.map_or(&[][..], |payload| &payload.bytes.0[..]))
+            .with_context(|| format!("secret {INTERNAL_CA_SECRET} is not usable as the internal CA"))
+    }
+
+    /// Parses the secret's data, and checks that it can issue certificates. No error quotes the data.
+    pub fn parse(bytes: &[u8]) -> Result<Self> {
+        let parts = str::from_utf8(bytes).ok().and_then(|pem| Some(pem.split_at(pem.find(KEY_BEGIN)?)));
+        // Any user can read the first part, so it must not have a key in another format.
+        let (cert_pem, key_pem) = parts
+            .filter(|(cert_pem, _)| !cert_pem.contains("PRIVATE KEY"))
+            .context("it must hold a CA certificate followed by its PKCS#8 key, in PEM")?;
+        let der = ca::pem_to_der(cert_pem).ok().context("it has no certificate before the key")?;
+        let (_, cert) = X509Certificate::from_der(&der).ok().context("its certificate is malformed")?;
+        let key = KeyPair::from_pem(key_pem).ok().context("its key is malformed or unsupported")?;
+        let can_sign = cert.key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()));
+        ensure!(cert.is_ca() && can_sign, "its certificate is not that of a CA");
+        ensure!(
+            *cert.public_key().subject_public_key.data == *key.public_key_raw(),
+            "its key does not match its certificate"
+        );
+        let (valid, now) = (ca::validity(cert_pem)?, clock::now().0 / 1000);
+        ensure!(now < valid.end, "its certificate has expired");
+        ensure!(valid.start <= now + BACKDATE.as_secs(), "its certificate is not valid yet");
+        ensure!(Issuer::from_ca_cert_pem(cert_pem, key).is_ok(), "its certificate is unsupported");
+        Ok(Self { cert_pem: cert_pem.to_owned(), key_pem: key_pem.to_owned() })
     }
 
     /// Issues a certificate for a host. Returns the certificate followed by its key, in PEM.

@@ -30,6 +30,7 @@ pub fn update() -> RpcResult<pb::UpdateContentResponse> {
         changed: true,
         services: vec!["web".into()],
         cron_jobs: Vec::new(),
+        warnings: Vec::new(),
     })
 }
 

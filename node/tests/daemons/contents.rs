@@ -329,3 +329,37 @@ fn memory_contains(node: &Node<'_>, text: &str) -> bool {
         file_equals(number(range.0), number(range.1))
     })
 }
+
+#[test]
+fn the_internal_ca_can_be_replaced_only_by_a_ca_with_its_key() {
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    let original = node.rswarm(&["http", "ca"]).success();
+    let (key, other) = (KeyPair::generate().expect("a key"), KeyPair::generate().expect("a key"));
+    let certificate = |is_ca| {
+        let mut params = CertificateParams::default();
+        params.is_ca = is_ca;
+        params.self_signed(&key).expect("a certificate").pem()
+    };
+    let (root, leaf) = (certificate(IsCa::Ca(BasicConstraints::Unconstrained)), certificate(IsCa::NoCa));
+    let update = |data: &str, options: &[&str]| {
+        let file = sandbox.path("ca.pem");
+        std::fs::write(&file, data).expect("a file");
+        let operands = ["rswarm.internal-ca", file.to_str().expect("a UTF-8 path")];
+        node.rswarm(&[&["secret", "update"], options, &operands].concat())
+    };
+    for (data, reason) in [
+        ("garbage".to_owned(), "must hold a CA certificate"),
+        (format!("{root}{}", other.serialize_pem()), "does not match"),
+        (format!("{leaf}{}", key.serialize_pem()), "not that of a CA"),
+    ] {
+        for options in [&[][..], &["--dry-run"]] {
+            let output = update(&data, options);
+            assert!(output.code != 0 && output.err.contains(reason), "{output}");
+        }
+    }
+    assert_eq!(node.rswarm(&["http", "ca"]).success(), original);
+    update(&format!("{root}{}", key.serialize_pem()), &[]).success();
+    assert_eq!(node.rswarm(&["http", "ca"]).success().trim(), root.trim());
+}

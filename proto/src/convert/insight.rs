@@ -11,7 +11,7 @@ use rswarm_control::headroom::{Headroom, NodeLoss, Shortfall};
 use rswarm_control::model::ContentKind;
 use std::time::Duration;
 
-choices! { SlotChange = pb::rehearsal::Fate { Stays, Starts, Replaced, Stops } }
+choices! { SlotChange = pb::rehearsal::Fate { Stays, Starts, Replaced, Stops, Updated } }
 choices! { ChangeAction = pb::rehearsal::Action { Add, Change, Remove } }
 
 messages! {

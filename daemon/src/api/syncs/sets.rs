@@ -53,15 +53,10 @@ impl SetChecks for Control {
     async fn check_files(&self, sync: &GitSync, set: &DeclaredSet) -> Result<(), Blocker> {
         let (control, request) = (self.for_caller(Arc::new(caller(sync))), Request::ApplySet(set.clone()));
         let state = self.unrestricted_state().map_err(blocker)?;
-        let admitted = admit_as(
-            &state,
-            control.caller(),
-            None,
-            &request,
-            clock::cluster_time_after(state.cluster_time()),
-        );
+        let now = clock::cluster_time_after(state.cluster_time());
+        let admitted = admit_as(&state, control.caller(), None, &request, now);
         let (changes, _) = admitted.map_err(|error| Blocker::Unavailable(error.to_string()))?;
-        crate::host_certificates::check(&state, &changes)
+        crate::interpreted_secrets::check(&state, &changes, now)
             .map_err(|error| Blocker::Invalid(error.to_string()))?;
         control.check_uploads(&state, &request).await.map_err(blocker)
     }

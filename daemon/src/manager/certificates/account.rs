@@ -6,12 +6,11 @@ use anyhow::{Context as _, Result};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use instant_acme::{Account, AccountCredentials, ExternalAccountKey, NewAccount};
+use rswarm_control::interpreted_secrets::ACME_ACCOUNT_LABEL;
 use rswarm_control::model::{Acme, Content, ContentKind, Labels};
 use rswarm_control::state::State;
 use std::sync::Arc;
 
-/// The label of the account's secret. Its value is the CA's directory URL.
-const SERVER_LABEL: &str = "rswarm.acme.account";
 /// The labels that hold the contact address registered with the CA, and the external account binding (EAB) key ID.
 const EMAIL_LABEL: &str = "rswarm.acme.email";
 const EAB_LABEL: &str = "rswarm.acme.eab-kid";
@@ -38,7 +37,7 @@ impl OrderManager {
     ) -> Result<Account> {
         let mut unstored = self.account.lock().await;
         let state = self.cluster.state();
-        let secret = secret_with_label(&state, SERVER_LABEL, &acme.server);
+        let secret = secret_with_label(&state, ACME_ACCOUNT_LABEL, &acme.server);
         let is_bound =
             |it: &&Arc<Content>| acme.eab_kid.is_empty() || it.labels.get(EAB_LABEL) == Some(&acme.eab_kid);
         if let Some(secret) = secret.filter(is_bound) {
@@ -56,7 +55,7 @@ impl OrderManager {
         };
         *unstored = Some(UnstoredAccount { acme: acme.clone(), credentials: credentials.clone() });
         let mut labels = Labels::from([
-            (SERVER_LABEL.into(), acme.server.clone()),
+            (ACME_ACCOUNT_LABEL.into(), acme.server.clone()),
             (EMAIL_LABEL.into(), acme.email.clone()),
         ]);
         labels.extend((!acme.eab_kid.is_empty()).then(|| (EAB_LABEL.into(), acme.eab_kid.clone())));
@@ -68,7 +67,7 @@ impl OrderManager {
     /// Sends a changed contact address to the CA.
     pub(super) async fn update_contact(&self, acme: &Acme) -> Result<()> {
         let state = self.cluster.state();
-        let secret = secret_with_label(&state, SERVER_LABEL, &acme.server);
+        let secret = secret_with_label(&state, ACME_ACCOUNT_LABEL, &acme.server);
         let Some(secret) = secret.filter(|it| it.labels.get(EMAIL_LABEL) != Some(&acme.email)) else {
             return Ok(());
         };
@@ -99,14 +98,20 @@ async fn register(state: &State, acme: &Acme, https: &HttpsClient) -> Result<Vec
     Ok(serde_json::to_vec(&credentials)?)
 }
 
-/// The external account binding (EAB) key. Accepts base64url, with or without padding, and standard base64.
+/// The external account binding (EAB) key.
 fn external_account_key(state: &State, acme: &Acme) -> Result<ExternalAccountKey> {
     let name = &acme.eab_secret;
     let secret = state.content_by_name(ContentKind::Secret, name);
     let text = secret
         .and_then(|it| super::payload_text(state, it.current_version().1.payload))
         .with_context(|| format!("no such secret: {name}"))?;
-    let key = URL_SAFE_NO_PAD.decode(text.trim().trim_end_matches('=').replace('+', "-").replace('/', "_"));
-    let key = key.ok().with_context(|| format!("secret {name} is not a base64-encoded HMAC key"))?;
+    let key = decode_external_account_key(&text)
+        .with_context(|| format!("secret {name} is not a base64-encoded HMAC key"))?;
     Ok(ExternalAccountKey::new(acme.eab_kid.clone(), &key))
+}
+
+/// Accepts base64url, with or without padding, and standard base64.
+pub(crate) fn decode_external_account_key(text: &str) -> Option<Vec<u8>> {
+    let text = text.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
+    URL_SAFE_NO_PAD.decode(text).ok().filter(|key| !key.is_empty())
 }

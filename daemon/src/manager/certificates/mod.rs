@@ -9,6 +9,8 @@ mod https;
 mod order;
 mod renewal_info;
 
+pub(crate) use account::decode_external_account_key;
+
 use super::cluster::{Cluster, WriteError};
 use super::deltas::DeltaPublisher;
 use super::internal_ca::InternalRootCa;
