@@ -39,7 +39,8 @@ pub(super) async fn stream(
     // A browser that reconnects automatically sends the ID of the last event.
     let last_event = headers.get("last-event-id").and_then(|id| id.to_str().ok());
     let seen = last_event.or(params.after.as_deref()).and_then(|seen| seen.parse().ok());
-    let viewer = Viewer { changes: live.changes(), live, seen, with_tasks: params.tasks != Some(0) };
+    let with_tasks = params.tasks != Some(0);
+    let viewer = Viewer { changes: live.changes(with_tasks), live, seen, with_tasks };
     let messages = unfold(viewer, |mut viewer| async move { Some((viewer.next().await?, viewer)) });
     reply::stream("text/event-stream", messages)
 }

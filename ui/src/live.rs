@@ -1,30 +1,46 @@
 //! Keeps the board up to date while any page is open.
 //!
-//! All browsers share one polling loop.
+//! All browsers with the same roles share one polling loop, so the load on a manager does not grow with their number.
+//! Their sessions take turns to run it, each with its own credentials.
 
 use super::board::{Board, Cursor, Objects};
 use super::error::HttpError;
+use super::routes::in_all_namespaces;
 use super::to_json;
 use http::StatusCode;
 use rswarm_cli::view_model::{EventFeed, EventPosition, Snapshot, TaskCache};
 use rswarm_client::{Client, Connection, SharedResponseAge};
 use rswarm_control::model::Grant;
 use rswarm_proto::secret::random_bytes;
+use rswarm_proto::v1 as pb;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 
 /// How long a snapshot is used while no page keeps it up to date.
 const UNWATCHED_LIFETIME: Duration = Duration::from_secs(1);
+/// How long a session whose roles were not confirmed waits before it asks for another turn.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// What determines a user's view of the cluster.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Audience(Option<i32>, Vec<pb::Grant>);
+
+impl From<&pb::WhoAmIResponse> for Audience {
+    fn from(caller: &pb::WhoAmIResponse) -> Self {
+        Self(caller.identity.as_ref().map(|it| it.kind), caller.grants.clone())
+    }
+}
 
 /// The board, and the notifications between its writers and readers.
 #[derive(Debug)]
 pub(super) struct Live {
-    /// Allows stale reads, so that the web UI works while there is no leader, and reports their age to `ages`.
-    reader: Client,
-    ages: SharedResponseAge,
+    /// Held by the session that polls. The value is whether a page has ever asked for data.
+    turn: tokio::sync::Mutex<bool>,
     board: Mutex<Board>,
-    events: EventFeed,
+    /// Whether a client has subscribed to tasks. The page does not, and they are most of a large cluster's objects.
+    has_tasks: AtomicBool,
     /// Sent after each change of the board. Its receivers are the open pages.
     changed: watch::Sender<()>,
     /// Notified when a page is opened, and when a request waits for a snapshot.
@@ -44,13 +60,11 @@ struct Latest {
 }
 
 impl Live {
-    pub(super) fn new(connection: &Connection) -> Self {
-        let ages = SharedResponseAge::default();
+    pub(super) fn new() -> Self {
         Self {
-            reader: connection.client(Some(ages.clone())),
-            ages,
+            turn: Default::default(),
             board: Mutex::new(Board::new(u64::from(u32::from_be_bytes(random_bytes())))),
-            events: EventFeed::default(),
+            has_tasks: AtomicBool::new(false),
             changed: watch::Sender::new(()),
             wanted: Notify::new(),
             latest: watch::Sender::default(),
@@ -91,7 +105,10 @@ impl Live {
     }
 
     /// Signals each change of the board from now on.
-    pub(super) fn changes(&self) -> watch::Receiver<()> {
+    pub(super) fn changes(&self, with_tasks: bool) -> watch::Receiver<()> {
+        if with_tasks && !self.has_tasks.swap(true, Ordering::Relaxed) && self.latest.borrow().version > 0 {
+            self.update_board();
+        }
         let changes = self.changed.subscribe();
         if self.changed.receiver_count() == 1 {
             self.wanted.notify_one();
@@ -107,26 +124,62 @@ impl Live {
         (seen != Some(version)).then(|| (version, board.message(seen, with_tasks)))
     }
 
-    /// Reads the cluster's events as they happen, and polls its state while a page is open.
-    pub(super) async fn follow(self: Arc<Self>) {
-        tokio::join!(Box::pin(self.events.watch_cluster(self.reader.clone())), Box::pin(self.poll()));
+    /// Reads the cluster's events as they happen, and polls its state while a page is open. If the board is shared with
+    /// an `audience`, only what was read with that audience's roles is published.
+    pub(super) async fn follow(self: Arc<Self>, connection: Connection, audience: Option<Audience>) {
+        // Stale reads let the web UI work while there is no leader.
+        let ages = SharedResponseAge::default();
+        let reader = in_all_namespaces(connection).client(Some(ages.clone()));
+        loop {
+            let (mut is_wanted, events) = (self.turn.lock().await, EventFeed::default());
+            let poll = async {
+                if !*is_wanted {
+                    self.wanted.notified().await;
+                    *is_wanted = true;
+                }
+                self.poll(reader.clone(), &ages, &events, audience.as_ref()).await;
+            };
+            tokio::select! {
+                () = Box::pin(events.watch_cluster(reader.clone())) => {}
+                () = Box::pin(poll) => {}
+            }
+            drop(is_wanted);
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
     }
 
-    async fn poll(&self) {
-        let (mut client, mut snapshot, mut cache) =
-            (self.reader.clone(), Snapshot::default(), TaskCache::default());
-        self.wanted.notified().await;
+    /// Returns once the client's roles cannot be confirmed.
+    async fn poll(
+        &self,
+        mut client: Client,
+        ages: &SharedResponseAge,
+        events: &EventFeed,
+        audience: Option<&Audience>,
+    ) {
+        let published = || Snapshot::clone(&self.latest.borrow().snapshot);
+        let (mut snapshot, mut cache) = (published(), TaskCache::default());
         loop {
             let (began, epoch) = (Instant::now(), self.epoch());
             if epoch != self.latest.borrow().epoch {
                 (snapshot, cache) = Default::default();
             }
-            snapshot.refresh(&mut client, &self.ages, &self.events, &mut cache).await;
+            snapshot.refresh(&mut client, ages, events, &mut cache).await;
             let took = began.elapsed();
+            if let Some(audience) = audience {
+                match client.accounts.who_am_i(pb::WhoAmIRequest {}).await {
+                    Ok(caller) if Audience::from(caller.get_ref()) == *audience => {}
+                    Err(status) if status.code() != tonic::Code::Unauthenticated => {
+                        let mut last = published();
+                        last.cluster.problem = rswarm_client::Error::from(status).message;
+                        return self.publish(&last, epoch);
+                    }
+                    _ => return,
+                }
+            }
             self.publish(&snapshot, epoch);
             let pause = async {
                 if self.changed.receiver_count() > 0 {
-                    return self.events.wait_for_next_refresh(took).await;
+                    return events.wait_for_next_refresh(took).await;
                 }
                 tokio::time::sleep(UNWATCHED_LIFETIME).await;
                 self.latest.send_modify(|latest| latest.is_current = false);
@@ -146,19 +199,33 @@ impl Live {
             (latest.snapshot, latest.version) = (Arc::new(snapshot.clone()), latest.version + 1);
         }
         self.latest.send_replace(Latest { epoch, is_current: true, ..latest });
-        if is_changed && lock(&self.board).replace(objects(snapshot)) {
+        if is_changed {
+            self.update_board();
+        }
+    }
+
+    fn update_board(&self) {
+        let mut board = lock(&self.board);
+        let Latest { snapshot, version, .. } = self.latest.borrow().clone();
+        let mut objects = objects_without_tasks(&snapshot);
+        if self.has_tasks.load(Ordering::Relaxed) {
+            objects.extend(snapshot.tasks.iter().map(|(id, task)| (format!("task/{id}"), to_json(task))));
+        } else {
+            // Pages reload their lists when the board changes, which it must also do if only a task has changed.
+            objects.insert("snapshot".into(), version.to_string());
+        }
+        if board.replace(objects) {
             self.changed.send_replace(());
         }
     }
 }
 
-fn objects(snapshot: &Snapshot) -> Objects {
+fn objects_without_tasks(snapshot: &Snapshot) -> Objects {
     let mut objects = Objects::new();
     objects.insert("cluster".into(), to_json(&snapshot.cluster));
     objects.insert("problems".into(), to_json(&snapshot.problems));
     objects.extend(snapshot.nodes.iter().map(|(id, node)| (format!("node/{id}"), to_json(node))));
     objects.extend(snapshot.services.iter().map(|(id, service)| (format!("service/{id}"), to_json(service))));
-    objects.extend(snapshot.tasks.iter().map(|(id, task)| (format!("task/{id}"), to_json(task))));
     objects.extend(snapshot.cron_jobs.iter().map(|(name, job)| (format!("job/{name}"), to_json(job))));
     objects.insert("backups".into(), to_json(&snapshot.backups));
     // The keys sort in event order.
@@ -177,9 +244,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_up_to_date_browser_gets_no_message() {
-        let live =
-            Live::new(&Connection::with_connector(Box::new(|| Err(std::io::ErrorKind::NotFound.into()))));
-        let mut changes = live.changes();
+        let live = Live::new();
+        let mut changes = live.changes(true);
         let (seen, _) = live.message(None, true).expect("a new page gets the whole");
         live.publish(&Snapshot::unavailable("the daemon is gone"), 0);
         assert!(changes.has_changed().expect("the board is there"));
@@ -189,5 +255,39 @@ mod tests {
         live.publish(&Snapshot::unavailable("the daemon is gone"), 0);
         assert!(!changes.has_changed().expect("the board is there"));
         assert_eq!(live.message(Some(seen), true), None);
+    }
+
+    #[tokio::test]
+    async fn tasks_are_serialized_only_once_a_client_subscribes_to_them() {
+        let (live, mut snapshot) = (Live::new(), Snapshot::unavailable("gone"));
+        live.publish(&snapshot, 0);
+        let page = live.changes(false);
+        snapshot.tasks.insert("1".into(), Default::default());
+        live.publish(&snapshot, 0);
+        assert!(page.has_changed().expect("the board is there"));
+        let has_task = || live.message(None, true).expect("a whole board").1.contains("task/1");
+        assert!(!has_task());
+        live.changes(true);
+        assert!(has_task());
+    }
+
+    #[tokio::test]
+    async fn one_session_polls_for_all_and_another_takes_over_when_it_ends() {
+        let live = Arc::new(Live::new());
+        let [first, second] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
+        let follow = |has_connected: Arc<AtomicBool>| {
+            let connection = Connection::with_connector(Box::new(move || {
+                has_connected.store(true, Ordering::Relaxed);
+                Err(std::io::ErrorKind::NotFound.into())
+            }));
+            tokio::spawn(live.clone().follow(connection, None))
+        };
+        let (polling, _waiting) = (follow(first.clone()), follow(second.clone()));
+        assert!(live.snapshot().await.is_err(), "there is no daemon");
+        assert!(first.load(Ordering::Relaxed) && !second.load(Ordering::Relaxed));
+        polling.abort();
+        live.invalidate();
+        assert!(live.snapshot().await.is_err());
+        assert!(second.load(Ordering::Relaxed));
     }
 }

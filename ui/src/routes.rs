@@ -1,12 +1,13 @@
 //! The routes that act for one user. The servers authenticate requests before they get here.
 
+use super::api::Feed;
 use super::error::HttpError;
-use super::live::Live;
 use super::{api, changes, deploy, history, logs, reply, updates};
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Query, State};
+use axum::middleware::map_response;
 use axum::response::Response;
-use axum::routing::{get, post};
+use axum::routing::{MethodRouter, get, post};
 use http::{HeaderValue, StatusCode};
 use rswarm_cli::for_ui::why_view;
 use rswarm_client::{Client, Connection};
@@ -23,33 +24,56 @@ const BODY_BYTES_MAX: usize = 8 << 20;
 /// The UI of the user that a connection belongs to.
 pub(super) struct App {
     pub(super) router: Router,
+    pub(super) feed: Arc<Feed>,
     /// Follows the cluster until it is dropped.
     pub(super) background: JoinSet<()>,
 }
 
 impl App {
+    /// A UI that follows the cluster by itself.
     pub(super) fn new(connection: Connection) -> Self {
-        let all = connection.clone().with_header(NAMESPACE, HeaderValue::from_static(ALL_NAMESPACES));
-        let (live, mut background) = (Arc::new(Live::new(&all)), JoinSet::new());
-        background.spawn(live.clone().follow());
+        let mut app = Self::with_feed(connection.clone(), Arc::default());
+        app.background.spawn(app.feed.live.clone().follow(connection, None));
+        app
+    }
+
+    /// A UI that shows a feed, which the caller must keep up to date.
+    pub(super) fn with_feed(connection: Connection, feed: Arc<Feed>) -> Self {
+        let all = in_all_namespaces(connection.clone());
         let not_found = async || HttpError::new(StatusCode::NOT_FOUND, "not found");
+        let released = |route: MethodRouter<Client>| route.route_layer(map_response(with_released_status));
         let router = Router::new()
-            .route("/plan", post(deploy::plan))
-            .route("/apply", post(deploy::apply))
-            .route("/update", post(updates::handle_button))
+            .route("/plan", released(post(deploy::plan)))
+            .route("/apply", released(post(deploy::apply)))
+            .route("/update", released(post(updates::handle_button)))
             .with_state(connection.client(None))
-            .route("/changes", get(changes::stream).with_state(live.clone()))
-            .route("/history", get(history::usage))
-            .route("/logs", get(logs::stream))
+            .route("/changes", get(changes::stream).with_state(feed.live.clone()))
+            .route("/history", released(get(history::usage)))
+            .route("/logs", released(get(logs::stream)))
             .route("/api/logs/search", get(logs::search).with_state(all.clone()))
-            .route("/why", get(why))
+            .route("/why", released(get(why)))
             .with_state(all.client(None))
-            .merge(api::router(all, connection.selected_namespace(), live))
+            .merge(api::router(all, connection.selected_namespace(), feed.clone()))
             .fallback(not_found)
             .method_not_allowed_fallback(not_found)
             .layer(DefaultBodyLimit::max(BODY_BYTES_MAX));
-        Self { router, background }
+        Self { router, feed, background: JoinSet::new() }
     }
+}
+
+pub(super) fn in_all_namespaces(connection: Connection) -> Connection {
+    connection.with_header(NAMESPACE, HeaderValue::from_static(ALL_NAMESPACES))
+}
+
+/// The routes outside `/api` keep the statuses of 0.1.0: 409 for whatever the daemon rejects, and 400 for a body that is
+/// too large. There, 401 and 403 are only about the browser's session and origin.
+async fn with_released_status(mut response: Response) -> Response {
+    *response.status_mut() = match response.status() {
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => StatusCode::CONFLICT,
+        StatusCode::PAYLOAD_TOO_LARGE => StatusCode::BAD_REQUEST,
+        other => other,
+    };
+    response
 }
 
 /// The values of a query parameter that may be repeated.

@@ -1,8 +1,8 @@
 // Navigation, accessibility, lists and charts.
 import assert from 'node:assert/strict';
-import { PHONE, asAdmin, checkAccessibility, press, visit, waitForText } from './browser.mjs';
+import { PHONE, applyPlan, asAdmin, checkAccessibility, press, signInWithToken, visit, waitForText, withPage } from './browser.mjs';
 import { createService } from './fixture.mjs';
-import { rswarm } from './lab.mjs';
+import { inspect, rswarm, writeFile } from './lab.mjs';
 
 const paths = (page, selector) => page.locator(selector).evaluateAll((links) => links.map(({ hash }) => hash.slice(2)));
 
@@ -42,6 +42,45 @@ export default {
     for (const text of [/MODE.*strict/, /48 ?MiB/]) await waitForText(page, 'main', text);
     await rswarm('service rm crashing');
     await waitForText(page, 'h1', 'Service not found');
+  }),
+
+  'the Alerts screen shows what is firing and what is silenced': () => asAdmin(async (page) => {
+    const silence = await rswarm('alert silence shop_db --comment', '<img src=x> planned');
+    await createService('unplaced -d --constraint node.labels.none==1 rswarm/demo');
+    await visit(page, 'alerts');
+    await waitForText(page, '.card:has(h2:text-is("Firing alerts")) tr', /unplaced.*outage.*no-place.*ops/);
+    await waitForText(page, '.card:has(h2:text-is("Silences")) tr', /shop_db.*<img src=x> planned/);
+    await checkAccessibility(page);
+    await visit(page, 'alert/ops');
+    await waitForText(page, 'tr', 'unplaced');
+    await rswarm('alert unsilence', silence);
+    await rswarm('service rm unplaced');
+  }),
+
+  'a config with CRLF line endings is readable, and keeps them when it is edited': () => withPage(async (page) => {
+    const file = writeFile('crlf', 'a = 1\r\nb = 2\r\n');
+    for (const namespace of ['default', 'staging']) await rswarm(`--namespace ${namespace} config create windows`, file);
+    await signInWithToken(page, 'viewer');
+    await visit(page, 'config/windows');
+    assert.equal(await page.locator('.card:has(h2:text-is("Data")) pre').textContent(), 'a = 1\nb = 2\n');
+    await asAdmin(async (page) => {
+      await visit(page, 'config/windows');
+      await press(page, 'Edit');
+      await page.fill('dialog textarea', 'a = 3\nb = 2\n');
+      await press(page, 'Show plan');
+      await applyPlan(page);
+    });
+    assert.equal(atob((await inspect('config', 'windows')).Spec.Data), 'a = 3\r\nb = 2\r\n');
+  }),
+
+  'browsers with the same roles stay up to date after the first has signed out': () => asAdmin(async (first) => {
+    await asAdmin(async (second) => {
+      await press(first, 'Sign out');
+      await first.waitForSelector('#token');
+      await createService('afterward -d --constraint node.labels.none==1 rswarm/demo');
+      await waitForText(second, '.problems', 'afterward');
+      await rswarm('service rm afterward');
+    });
   }),
 
   'search and dialogs work by keyboard': () => asAdmin(async (page) => {

@@ -171,3 +171,20 @@ fn a_stack_is_edited_with_its_variables_and_stale_plans_are_rejected() {
     page.apply(&page.plan(json!({ "action": "service.remove", "id": "team/shop_web" })));
     assert_eq!(page.json("GET /api/list?kind=service", "")["total"], 0);
 }
+
+#[test]
+fn released_routes_respond_with_409_to_whatever_the_daemon_rejects() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let node = sandbox.manager("n1");
+    let page = UiSession::open(&node);
+    for (line, status) in [
+        ("GET /why?type=service&of=none", 409),
+        ("GET /logs?of=none", 409),
+        ("GET /logs", 400),
+        ("GET /plan", 404),
+        ("GET /api/detail?kind=service&id=none", 404),
+    ] {
+        let (head, body) = page.request(line, "", "");
+        assert!(head.contains(&format!(" {status} ")), "{line}: {head}\n{body}");
+    }
+}

@@ -17,9 +17,17 @@ const LIFETIME_MAX: Duration = Duration::from_secs(20);
 type Entry<T> = tokio::sync::Mutex<Option<(u64, Instant, Arc<T>)>>;
 
 #[derive(Default)]
-pub(super) struct Cache<T>(Mutex<BTreeMap<String, Arc<Entry<T>>>>);
+pub(super) struct Cache<T> {
+    entries: Mutex<BTreeMap<String, Arc<Entry<T>>>>,
+    never_expires: bool,
+}
 
 impl<T> Cache<T> {
+    /// A cache for values that change only with their version.
+    pub(super) fn without_expiry() -> Self {
+        Self { entries: Mutex::default(), never_expires: true }
+    }
+
     /// The value of `key`, which is fetched if it has expired or has another version. Errors are not cached.
     pub(super) async fn get(
         &self,
@@ -28,7 +36,7 @@ impl<T> Cache<T> {
         fetch: BoxFuture<'_, Result<T>>,
     ) -> Result<Arc<T>> {
         let entry = {
-            let mut entries = lock(&self.0);
+            let mut entries = lock(&self.entries);
             if entries.len() >= ENTRIES_MAX {
                 entries.clear();
             }
@@ -36,7 +44,8 @@ impl<T> Cache<T> {
         };
         let mut entry = entry.lock().await;
         let began = Instant::now();
-        if let Some((_, _, value)) = entry.as_ref().filter(|(of, until, _)| *of == version && began < *until)
+        if let Some((_, _, value)) =
+            entry.as_ref().filter(|(of, until, _)| *of == version && (self.never_expires || began < *until))
         {
             return Ok(value.clone());
         }

@@ -1,10 +1,10 @@
 //! The screen of one object: its row of the list, its problems, its actions, and what belongs to it.
 
 use super::actions::Action;
-use super::document::{Choice, Detail, Row, link, link_by_name, state, text, time};
+use super::document::{Choice, Detail, Listing, Row, link, link_by_name, state, text, time};
 use super::jobs::{self, arguments};
 use super::kinds::Kind;
-use super::listings::{CLUSTER_BACKUP, node_link};
+use super::listings::{CLUSTER_BACKUP, TASK_COLUMNS, node_link, task_row};
 use super::{Api, Permission, Result};
 use crate::error::HttpError;
 use crate::{reply, to_json};
@@ -14,8 +14,10 @@ use rswarm_cli::embedded::Job;
 use rswarm_cli::view_model::{DisplayStatus, Problem, Snapshot};
 use rswarm_control::access::Caller;
 use rswarm_control::model::{Content, CronRunState};
+use rswarm_formats::terminal::escape;
 use rswarm_proto::v1 as pb;
 use serde::Deserialize;
+use serde_json::json;
 use std::sync::Arc;
 
 #[derive(Debug, Deserialize)]
@@ -99,7 +101,9 @@ impl Screen<'_> {
                         detail.offer(action, caller);
                     }
                 }
-                self.add_related(detail, "Tasks", Kind::Task, |row| row.links_to(kind, &id)).await?;
+                let tasks = snapshot.tasks.iter().filter(|(_, task)| task.node == id);
+                let tasks = Listing::new(&[], tasks.map(|(id, task)| task_row(snapshot, id, task)));
+                detail.add_table("Tasks", &TASK_COLUMNS, tasks.rows);
                 self.add_related(detail, "Volumes", Kind::Volume, |row| row.links_to(kind, &id)).await?;
             }
             Kind::Sync => {
@@ -134,26 +138,42 @@ impl Screen<'_> {
             Kind::Secret => {
                 _ = detail.offer(Action::RotateSecret, caller).add_field("value", "New value", "secret", "")
             }
-            Kind::Config if caller.can(Permission::WriteContent, &detail.namespace) => {
-                let found =
-                    api.reader().fetch_contents::<Content>(pb::ContentKind::Config, &[id], true).await?.pop();
-                // A text area would corrupt binary data and line endings.
-                if let Some((config, Some(bytes))) = found
-                    && let Ok(data) = str::from_utf8(&bytes)
-                    && !data.contains('\r')
-                {
-                    let button = detail
-                        .offer(Action::UpdateConfig, caller)
-                        .add_field("value", "Data", "textarea", data);
-                    button.add_field("version", "", "hidden", &config.current_version().0.to_string());
-                }
+            Kind::Config => self.config(detail).await?,
+            Kind::Alert => {
+                detail.offer(Action::TestAlert, caller);
+                let firing = api.firing_alerts().await?;
+                let is_sent =
+                    |row: &&Row| row.cells.last().is_some_and(|it| it.text.split(", ").any(|it| it == id));
+                detail.add_table("Firing alerts", &firing.columns, firing.rows.iter().filter(is_sent));
             }
-            Kind::Config => _ = detail.offer(Action::UpdateConfig, caller),
-            Kind::Alert => _ = detail.offer(Action::TestAlert, caller),
             Kind::Namespace => {
                 self.add_related(detail, "Services", Kind::Service, |row| row.namespace == id).await?
             }
             Kind::Service | Kind::Task | Kind::Network | Kind::User | Kind::Build => {}
+        }
+        Ok(())
+    }
+
+    async fn config(self, detail: &mut Detail) -> Result<()> {
+        let names = [detail.id.clone()];
+        let found =
+            self.api.reader().fetch_contents::<Content>(pb::ContentKind::Config, &names, true).await?.pop();
+        let (config, bytes) = found.ok_or_else(|| HttpError::not_found(&detail.id))?;
+        let bytes = bytes.unwrap_or_default();
+        let Ok(data) = str::from_utf8(&bytes) else {
+            detail.add_text("Data", &format!("({} bytes of binary data)", bytes.len()));
+            return Ok(());
+        };
+        // A text area turns all line endings into LF, so it would corrupt mixed ones.
+        let text = data.replace("\r\n", "\n");
+        let is_crlf = text != data;
+        detail.sections.push(json!({ "title": "Data", "text": escape(&text) }));
+        if !text.contains('\r') && (!is_crlf || text.replace('\n', "\r\n") == data) {
+            detail
+                .offer(Action::UpdateConfig, self.caller)
+                .add_field("value", "Data", "textarea", &text)
+                .add_field("version", "", "hidden", &config.current_version().0.to_string())
+                .add_field("crlf", "", "hidden", &is_crlf.to_string());
         }
         Ok(())
     }
@@ -269,7 +289,12 @@ impl Screen<'_> {
     pub(super) async fn add_output(self, detail: &mut Detail, title: &str, command: &str) {
         let lines =
             jobs::output(self.api.connection.clone(), Job::StaleRead(arguments(command, &detail.id))).await;
-        detail.add_text(title, &lines.map_or_else(|error| error.message, |lines| lines.join("\n")));
+        // A config's data has its own section.
+        let is_config = detail.kind == Some(Kind::Config);
+        let join = |lines: Vec<String>| {
+            Vec::from_iter(lines.into_iter().take_while(|line| !is_config || line != "Data:")).join("\n")
+        };
+        detail.add_text(title, &lines.map_or_else(|error| error.message, join));
     }
 }
 

@@ -20,7 +20,11 @@ pub(super) const TASK_COLUMNS: [&str; 6] = ["Name", "State", "Service", "Node", 
 impl Api {
     pub(super) async fn listing(&self, kind: Kind) -> Result<Arc<Listing>> {
         let (version, snapshot) = self.live.snapshot().await?;
-        self.listings.get(format!("{kind:?}"), version, Box::pin(self.fetch_listing(kind, &snapshot))).await
+        let cache = match kind {
+            Kind::Service | Kind::Node | Kind::Backup | Kind::Task => &self.feed.listings,
+            _ => &self.listings,
+        };
+        cache.get(format!("{kind:?}"), version, Box::pin(self.fetch_listing(kind, &snapshot))).await
     }
 
     async fn fetch_listing(&self, kind: Kind, snapshot: &Snapshot) -> Result<Listing> {

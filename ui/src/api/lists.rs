@@ -42,6 +42,15 @@ pub(super) async fn list(State(api): State<Arc<Api>>, Query(page): Query<Page>) 
             format!("The cached build steps on {}. Each node has its own cache.", snapshot.cluster.node)
                 .into();
     }
+    if page.kind == Kind::Alert {
+        let (firing, silences) = tokio::try_join!(api.firing_alerts(), api.silences())?;
+        // The filter and the pagination belong to the receivers.
+        let whole = Page { q: String::new(), offset: 0, limit: Some(ROWS_MAX), ..page };
+        body["sections"] = json!([
+            { "title": "Firing alerts", "table": whole.render(&firing) },
+            { "title": "Silences", "table": whole.render(&silences) },
+        ]);
+    }
     Ok(reply::json(to_json(&body)))
 }
 

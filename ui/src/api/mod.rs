@@ -2,6 +2,7 @@
 //! authorizes everything. Roles are evaluated here only to disable buttons.
 
 mod actions;
+mod alerts;
 mod apply;
 mod cache;
 mod charts;
@@ -44,6 +45,18 @@ type Result<T, E = HttpError> = std::result::Result<T, E>;
 /// The maximum number of actions that one user has in progress.
 const ACTIONS_MAX: usize = 16;
 
+/// The live snapshot and the lists that are derived from it alone. Users with the same roles can share it.
+pub(super) struct Feed {
+    pub(super) live: Arc<Live>,
+    listings: Cache<Listing>,
+}
+
+impl Default for Feed {
+    fn default() -> Self {
+        Self { live: Arc::new(Live::new()), listings: Cache::without_expiry() }
+    }
+}
+
 /// The state of one user's UI.
 struct Api {
     /// Selects all namespaces, so names are qualified.
@@ -51,6 +64,7 @@ struct Api {
     /// The namespace that the page shows first.
     namespace: Option<String>,
     live: Arc<Live>,
+    feed: Arc<Feed>,
     listings: Cache<Listing>,
     documents: Cache<String>,
     /// The plans that have not been applied, with their tokens, oldest first.
@@ -59,11 +73,12 @@ struct Api {
     shells: Mutex<BTreeMap<String, mpsc::Sender<shell::Input>>>,
 }
 
-pub(super) fn router(connection: Connection, namespace: Option<&str>, live: Arc<Live>) -> Router {
+pub(super) fn router(connection: Connection, namespace: Option<&str>, feed: Arc<Feed>) -> Router {
     let api = Api {
         connection,
         namespace: namespace.filter(|it| *it != ALL_NAMESPACES).map(str::to_owned),
-        live,
+        live: feed.live.clone(),
+        feed,
         listings: Cache::default(),
         documents: Cache::default(),
         plans: Mutex::default(),

@@ -15,6 +15,8 @@ use axum::response::Response;
 use rswarm_cli::change_author;
 use rswarm_cli::embedded::Job;
 use rswarm_cli::for_ui::{format_task_changes, plan_diff, update_request, volume_move_lines};
+use rswarm_cli::output::natural_cmp;
+use rswarm_cli::view_model::Task;
 use rswarm_client::Client;
 use rswarm_control::model::{Content, namespace_of};
 use rswarm_proto::v1 as pb;
@@ -214,7 +216,11 @@ impl Plan {
                 .map(|it| format!("This value lasts only until stack {} declares another one.", it.owner)),
         );
         self.command += " FILE";
-        let payload = client.add_payload(request.value("value").to_owned().into()).await?;
+        let data = match request.value("crlf") {
+            "true" => request.value("value").replace("\r\n", "\n").replace('\n', "\r\n"),
+            _ => request.value("value").to_owned(),
+        };
+        let payload = client.add_payload(data.into()).await?;
         let (kind, content, author) = (kind.into(), before.id.to_string(), change_author());
         Ok(What::UpdateContent(pb::UpdateContentRequest {
             kind,
@@ -231,6 +237,17 @@ impl Plan {
         self.set_object(request.action, &preview.name);
         self.command = format_command(&preview.args);
         self.add_text(&preview.text);
+        if request.action == Action::Resume {
+            let (_, snapshot) = api.live.snapshot().await?;
+            let is_remaining = |task: &&Task| {
+                let service = snapshot.services.get(&task.service);
+                task.is_outdated && !task.is_past && service.is_some_and(|it| it.name == preview.name)
+            };
+            let mut names = Vec::from_iter(snapshot.tasks.values().filter(is_remaining).map(|it| &*it.name));
+            names.sort_by(|a, b| natural_cmp(a, b));
+            names.dedup();
+            names.iter().for_each(|name| self.add_text(&format!("{name} has yet to be updated.")));
+        }
         Ok(Step::Previewed(request, preview))
     }
 

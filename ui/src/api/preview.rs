@@ -7,7 +7,7 @@ use super::plan::Request;
 use super::workloads::image;
 use super::{Api, Result, find_service};
 use crate::error::HttpError;
-use rswarm_cli::for_ui::plan_diff;
+use rswarm_cli::for_ui::{format_task_changes, plan_diff};
 use rswarm_cli::view_model::Node;
 use rswarm_proto::v1 as pb;
 
@@ -38,8 +38,9 @@ pub(super) async fn preview(api: &Api, request: &Request) -> Result<Preview> {
                 _ => {
                     let replicas: u32 = request.number("replicas")?;
                     args = arguments(action.command(), &format!("{name}={replicas}"));
+                    let current = service.effective_mode().replicas().unwrap_or_default();
                     format!(
-                        "The replica count of {name} becomes {replicas}. Its autoscaling policy may change it again."
+                        "The replica count of {name} goes from {current} to {replicas}. Its autoscaling policy may change it again."
                     )
                 }
             }
@@ -124,6 +125,9 @@ fn describe_sync(plan: pb::SyncPlan) -> String {
         let note = if changes.is_empty() && stack.error.is_empty() { "no changes" } else { &stack.error };
         lines.push(format!("Stack {name}: {note}"));
         lines.extend(changes.into_iter().map(|(_, line)| line));
+        lines.extend(
+            stack.dry_run.and_then(|it| format_task_changes(&it).ok()).map(|it| it.trim_end().to_owned()),
+        );
     }
     lines.retain(|line| !line.is_empty());
     lines.join("\n")
@@ -150,5 +154,14 @@ mod tests {
         };
         assert_eq!(describe("a", 1_000), describe("a", 2_000));
         assert_ne!(describe("a", 1_000), describe("b", 1_000));
+    }
+
+    #[test]
+    fn a_sync_plan_lists_the_tasks_that_change() {
+        let fate = pb::rehearsal::Fate::Stops.into();
+        let places = vec![pb::rehearsal::Place { name: "web.1".into(), fate, ..Default::default() }];
+        let dry_run = Some(pb::Rehearsal { places, ..Default::default() });
+        let stacks = vec![pb::sync_plan::Stack { dry_run, ..Default::default() }];
+        assert!(describe_sync(pb::SyncPlan { stacks, ..Default::default() }).contains("web.1"));
     }
 }

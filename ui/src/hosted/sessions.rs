@@ -1,8 +1,9 @@
-//! The routes and cached data of each active browser. Nothing is shared between sessions, and nothing cached is served
-//! before a manager has confirmed that the session still has the same roles.
+//! The routes and cached data of each active browser. Sessions with the same roles share the live snapshot and nothing
+//! else, and nothing cached is served before a manager has confirmed that the session still has the same roles.
 
 use super::{Browser, ConnectToApi, public_error, signed_out_error};
 use crate::error::HttpError;
+use crate::live::Audience;
 use crate::routes::App;
 use axum::Router;
 use axum::body::{Body, HttpBody as _};
@@ -98,7 +99,12 @@ impl Sessions {
             let message = format!("The web UI already serves its maximum of {ACTIVE_MAX} browsers.");
             return Err(HttpError::new(StatusCode::SERVICE_UNAVAILABLE, message));
         }
-        let mut app = App::new(browser.add_to(new_connection(self.connect.clone())));
+        let connect = || browser.add_to(new_connection(self.connect.clone()));
+        let audience = Audience::from(&caller);
+        let peer = active.iter().find(|it| Audience::from(&it.caller) == audience);
+        let mut app = App::with_feed(connect(), peer.map(|it| it.app.feed.clone()).unwrap_or_default());
+        // Polling has its own connection, because other users depend on it.
+        app.background.spawn(app.feed.live.clone().follow(connect(), Some(audience)));
         app.background.spawn(self.clone().watch_session(browser.clone()));
         let ((requests, open), router) = (watch::channel(()), app.router.clone());
         active.push(Session { browser, caller, app, used_at: Instant::now(), requests });

@@ -4,9 +4,9 @@ import { withQuery } from './api.js';
 import { charts } from './chart.js';
 import { button, card, empty, link, linkButton, message, pageHeader, preformatted, queryView, relativeTime, table } from './components.js';
 import { h } from './dom.js';
-import { capitalize, formatNumber } from './format.js';
+import { capitalize } from './format.js';
 import { icon } from './icons.js';
-import { dataCell, dataTable } from './list.js';
+import { dataCell, sectionCard } from './list.js';
 import { logPanel } from './logs.js';
 import { useQuery } from './query.js';
 import { KINDS, listUrl, objectUrl } from './routes.js';
@@ -86,15 +86,4 @@ function activityTable({ History }) {
   if (!History.length) return empty('No recent activity.');
   return table(['Object', 'Event', 'Reason', 'By', 'Time'], History.toReversed().map(({ At, Who, What, By, Why }) =>
     ({ cells: [...[Who, What, Why, By].map((text) => dataCell({ text: text || '' })), relativeTime(Date.parse(At))] })));
-}
-
-function sectionCard({ title, facts, table: data, text, more }) {
-  const rowCount = data?.rows?.length || 0;
-  const aside = h('span', { class: 'row muted' }, data?.total > rowCount && `${rowCount} of ${formatNumber(data.total)}`,
-    more && link(listUrl(more.kind, { q: more.q }), 'View all'));
-  return card({ title: title !== 'Overview' && title, aside, style: data?.columns.length > 3 || text ? 'wide' : '' },
-    facts?.length > 0 && h('dl', {}, facts.map(([label, cell]) => h('div', {}, h('dt', {}, label), h('dd', {}, dataCell(cell) || '–')))),
-    rowCount > 0 && dataTable(data),
-    text && preformatted(text),
-    !facts?.length && !rowCount && !text && empty('None'));
 }

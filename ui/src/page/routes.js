@@ -20,7 +20,7 @@ export const KINDS = new Map([
   ['node', 'Node', 'Cluster', 'The machines of the cluster.', 'join'],
   ['namespace', 'Namespace', 'Cluster', 'Separate names, permissions and quotas for teams.', 'namespace create'],
   ['user', 'User', 'Cluster', 'Who has access, and with which roles.', 'user'],
-  ['alert', 'Alert', 'Cluster', 'Webhooks that are notified of problems.', 'alert add'],
+  ['alert', 'Alert', 'Cluster', 'What is firing or silenced, and the webhooks that are notified.', 'alert add'],
 ].map(([kind, label, group, description, command]) => [kind, { kind, label, title: `${label}s`, group, description, command }]));
 
 export const objectUrl = (kind, id, params = {}) => withQuery(`#/${kind}/${encodeURIComponent(id)}`, params);

@@ -13,6 +13,7 @@ use rswarm_control::model::{
 };
 use rswarm_proto::secret::{encode_base36, random_bytes};
 use rswarm_proto::v1 as pb;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
@@ -24,7 +25,16 @@ impl pb::alerts_server::Alerts for Control {
     ) -> Reply<pb::ListReceiversResponse> {
         let view = self.read_state(&request).await?;
         let receivers = view.state.alert_receivers().map(|it| receiver_status(it)).collect();
-        view.respond(pb::ListReceiversResponse { receivers })
+        let mut firing = BTreeMap::<&str, pb::FiringAlert>::new();
+        for receiver in view.state.alert_receivers() {
+            for (key, event) in &receiver.outbox.firing {
+                let alert = firing.entry(key).or_default();
+                alert.event.get_or_insert_with(|| event.into());
+                alert.receivers.push(receiver.name.clone());
+            }
+        }
+        let firing = firing.into_values().collect();
+        view.respond(pb::ListReceiversResponse { receivers, firing })
     }
 
     async fn add_receiver(
