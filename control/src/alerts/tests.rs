@@ -295,6 +295,8 @@ fn a_slow_crash_loop_resolves_only_once_a_task_is_stable_or_its_service_is_gone(
     let mut world = World::new();
     let web = world.testbed.service(spec("web", 1));
     world.testbed.settle();
+    let node = world.testbed.tasks(web)[0].node.unwrap();
+    world.testbed.heartbeats.record_heartbeat(node, world.testbed.now.after(Duration::from_secs(3600)));
     let observe = |world: &mut World, seconds| {
         let mut problems = collect_problems(&world.testbed.state, world.testbed.now);
         problems.retain(|it| it.kind == Kind::CrashLoop);
