@@ -83,7 +83,12 @@ fn run(
                     Ok((changes, _)) => changes,
                     Err(error)
                         if step.is_optional
-                            || matches!(error, Rejection::NotFound(_) | Rejection::FailedPrecondition(_)) =>
+                            || matches!(
+                                error,
+                                Rejection::NotFound(_)
+                                    | Rejection::FailedPrecondition(_)
+                                    | Rejection::AlreadyExists(_)
+                            ) =>
                     {
                         failed.push((step, error));
                         continue;

@@ -168,7 +168,7 @@ fn plan_changes(
     let mut changes = Vec::new();
     let mut steps = step::ordered_steps(set, owned, adopted);
     let context = step::ApplyContext::new(state, set);
-    // An object may need something that another object releases, such as a port. So a failed step is retried after
+    // An object may need something that another object releases, such as a port or a name. So a failed step is retried after
     // the other steps.
     while !steps.is_empty() {
         let (tried, mut waiting, mut first_error) = (steps.len(), Vec::new(), None);
@@ -180,7 +180,11 @@ fn plan_changes(
                     }
                     changes.extend(decided);
                 }
-                Err(error @ (Rejection::FailedPrecondition(_) | Rejection::NotFound(_))) => {
+                Err(
+                    error @ (Rejection::FailedPrecondition(_)
+                    | Rejection::NotFound(_)
+                    | Rejection::AlreadyExists(_)),
+                ) => {
                     first_error.get_or_insert(error);
                     waiting.push(step);
                 }

@@ -136,3 +136,21 @@ fn a_replica_set_counts_its_ready_pods_while_their_update_waits() {
         );
     }
 }
+
+#[test]
+fn a_service_with_the_name_of_one_of_its_workloads_comes_and_goes() {
+    let service = object("v1", "Service", "web", "spec: {selector: {app: web}, ports: [{port: 80}]}");
+    for name in ["check", "web-test"] {
+        for author in [Caller::root(), user(AccessRole::Editor)] {
+            let mut cluster = Cluster::new();
+            cluster
+                .write_as(&author, api(&deployment(name, PLAIN).replace(&format!("app: {name}"), "app: web")))
+                .unwrap();
+            cluster.write(api(&deployment("web", PLAIN)));
+            for (write, count) in [(api(&service), 1), (deletion_of(&service), 0)] {
+                cluster.write(write);
+                assert_eq!(["web", name].map(|it| cluster.service(it).spec.endpoint.named.len()), [count; 2]);
+            }
+        }
+    }
+}
