@@ -243,7 +243,7 @@ pub(crate) fn allocate_ports(
         .filter_map(|port| port.published.map(|published| (published, port.protocol)))
         .collect();
     let mut ports = Vec::new();
-    for port in &spec.ports {
+    for (index, port) in spec.ports.iter().enumerate() {
         let PortSpec { target, protocol, mode, proxy_protocol, host_ip, .. } = *port;
         let at = |published| PublishedPort { published, target, protocol, mode, proxy_protocol, host_ip };
         let published = match port.published {
@@ -268,7 +268,12 @@ pub(crate) fn allocate_ports(
                         && DYNAMIC_PORTS.contains(&p.published)
                         && !taken.contains(&(p.published, protocol))
                 };
-                match reusable.iter().position(same) {
+                // A named target port may have another number in a new pod template.
+                let renumbered = |p: &PublishedPort| {
+                    spec.subsets.iter().any(|it| it.port_targets.get(index) == Some(&p.target))
+                        && same(&PublishedPort { target, ..*p })
+                };
+                match reusable.iter().position(same).or_else(|| reusable.iter().position(renumbered)) {
                     Some(position) => reusable.remove(position).published,
                     None => free_port(state, protocol, &taken)
                         .ok_or("all ports from 30000 to 32767 are in use; specify one with `published`")?,

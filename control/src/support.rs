@@ -19,6 +19,11 @@ pub(crate) fn check_spec_supported(
             require_on_all_nodes(state, level::QUALIFIED_NAMES, "support patterns in allow lists")?;
         }
     }
+    let selects_tasks = !spec.endpoint.subsets.is_empty() || allow.iter().any(|entry| entry.tasks.is_some());
+    if selects_tasks && before.is_none_or(|before| before.endpoint != spec.endpoint) {
+        has_level(state, level::NAMED_ENDPOINTS)?;
+        require_on_all_nodes(state, level::NAMED_ENDPOINTS, "support rules for single tasks")?;
+    }
     let aliases = &spec.endpoint.aliases;
     if !aliases.is_empty() && before.is_none_or(|before| before.endpoint.aliases != *aliases) {
         has_level(state, level::SERVICE_ALIASES)?;

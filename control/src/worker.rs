@@ -110,6 +110,8 @@ pub enum Observation {
     Prepared,
     /// The task cannot be prepared. Contains the reason.
     Unpreparable(String),
+    /// As `Unpreparable`, because an image cannot be pulled.
+    PullFailed(String),
     /// The task was started, and its health check has not succeeded yet.
     Starting { pid: u32 },
     /// A health check failed, and none has succeeded yet. Contains the check's output.
@@ -553,7 +555,9 @@ impl LocalTask {
         match observation {
             // A late result of a probe must not bring the task back into load balancing.
             Observation::Ready | Observation::Unhealthy(_) | Observation::Degraded(_) if self.is_evicted => {}
-            Observation::Unpreparable(_) if self.is_evicted => self.record_node_shutdown(None, unwanted),
+            Observation::Unpreparable(_) | Observation::PullFailed(_) if self.is_evicted => {
+                self.record_node_shutdown(None, unwanted)
+            }
             Observation::Interrupted(exit_code) => self.record_node_shutdown(exit_code, unwanted),
             // The message is stale: its step has already finished.
             Observation::Preparing(_)
@@ -651,6 +655,14 @@ impl LocalTask {
             Observation::Unpreparable(error) => {
                 let observed = if stopping || unwanted { Observed::Shutdown } else { Observed::Rejected };
                 self.set_terminal_state(observed, None, StatusMessage::without_reason(error));
+            }
+            Observation::PullFailed(text) => {
+                let observed = if stopping || unwanted { Observed::Shutdown } else { Observed::Rejected };
+                self.set_terminal_state(
+                    observed,
+                    None,
+                    StatusMessage { reason: Some(TaskReason::PullFailed), text },
+                );
             }
             Observation::Ended { exit_code, error } => {
                 self.record_exit(exit_code, StatusMessage::without_reason(error), stopping, unwanted)

@@ -140,17 +140,20 @@ impl Gateway {
             let service = newest.as_ref().map_or(Some(service), |view| view.service_named(&service.name));
             let service = service.filter(|_| target.port != 0).ok_or(Failure::NoTask)?;
             let number = self.random_number();
-            let untried = preferred.take().or_else(|| service.choose_task(number, &tried));
+            let untried = preferred
+                .take()
+                .filter(|task| service.target_at(task, target).port != 0)
+                .or_else(|| service.choose_for(target, number, &tried));
             // If every task has been tried, retry one of them on another connection.
-            let task = untried.or_else(|| service.choose_task(number, &[])).ok_or(Failure::NoTask)?;
+            let task = untried.or_else(|| service.choose_for(target, number, &[])).ok_or(Failure::NoTask)?;
             if untried.is_some() {
                 tried.push(task.endpoint);
-                if task.is_avoided() && service.choose_task(number, &tried).is_some() {
+                if task.is_avoided() && service.choose_for(target, number, &tried).is_some() {
                     continue;
                 }
             }
             *attempt = service.canary.as_ref().map(|meter| meter.begin(task, delivery.upload.clone()));
-            let upstream = UpstreamTarget::new(task.endpoint, target);
+            let upstream = UpstreamTarget::new(task.endpoint, service.target_at(task, target));
             let time_limit = if untried.is_some() { CONNECT_TIMEOUT[0] } else { connect_timeout };
             let connection = match self
                 .idle_connections

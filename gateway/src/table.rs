@@ -67,6 +67,9 @@ pub struct Service {
     /// The spec version of each task, in the order of `tasks`.
     #[serde(default)]
     pub versions: Vec<u64>,
+    /// The tasks that serve routes at another port: the task, the routes' port, and its own or 0 for none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub port_overrides: Vec<(Task, u16, u16)>,
     /// The gateway's own address on the network of the tasks, if it has one.
     #[serde(default)]
     pub own_address: Option<Ipv4Addr>,

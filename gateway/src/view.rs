@@ -4,7 +4,7 @@ use crate::canary::CanaryMeter;
 use crate::counts::{CounterRegistry, Counters};
 use crate::meter::DemandMeter;
 use crate::table::{self, Table};
-use rswarm_routes::{GatewaySettings, Request, Route, Router};
+use rswarm_routes::{GatewaySettings, Request, Route, Router, Target};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -34,6 +34,8 @@ pub(crate) struct Service {
     pub(crate) routes: Vec<Route>,
     /// The tasks that get requests, with the canary tasks last.
     pub(crate) tasks: Vec<Task>,
+    /// The tasks' own ports, by task and route port.
+    port_overrides: BTreeMap<(table::Task, u16), u16>,
     stable_count: usize,
     canary_percent: u8,
     pub(crate) canary: Option<Arc<CanaryMeter>>,
@@ -88,6 +90,11 @@ impl RoutingView {
             let former = metered.get(&service.id);
             Service {
                 id: service.id,
+                port_overrides: service
+                    .port_overrides
+                    .iter()
+                    .map(|&(task, port, own)| ((task, port), own))
+                    .collect(),
                 stable_count: apply_split(&mut tasks, service.split),
                 canary_percent: service.split.map_or(0, |split| split.percent),
                 canary: service.split.map(|split| {
@@ -150,6 +157,26 @@ impl RoutingView {
 }
 
 impl Service {
+    /// A route's target at one task. Its port is 0 if the task does not serve the route.
+    pub(crate) fn target_at(&self, task: &Task, target: Target) -> Target {
+        Target {
+            port: self.port_overrides.get(&(task.endpoint, target.port)).copied().unwrap_or(target.port),
+            ..target
+        }
+    }
+
+    /// As [`Self::choose_task`], among the tasks that serve the routes with this target.
+    pub(crate) fn choose_for(&self, target: Target, number: u64, tried: &[table::Task]) -> Option<&Task> {
+        if self.port_overrides.is_empty() {
+            return self.choose_task(number, tried);
+        }
+        let others = self.tasks.iter().filter(|task| self.target_at(task, target).port == 0);
+        self.choose_task(
+            number,
+            &Vec::from_iter(others.map(|task| task.endpoint).chain(tried.iter().copied())),
+        )
+    }
+
     /// The task with this sticky session token.
     pub(crate) fn with_token(&self, token: &str) -> Option<&Task> {
         self.tasks.iter().find(|task| task.sticky_token() == token)
@@ -312,5 +339,20 @@ mod tests {
         }
         assert!(web(&view).choose_task(7, &endpoints).is_none());
         assert!(view.find(&Request::get(true, "b.test", "/")).is_none());
+    }
+
+    #[test]
+    fn a_task_serves_a_route_at_its_own_port_or_not_at_all() {
+        let tasks = [2, 3, 4].map(|last| table::Task { network: 1, address: [10, 0, 0, last].into() });
+        let port_overrides = vec![(tasks[0], 80, 8080), (tasks[1], 80, 0)];
+        let service =
+            table::Service { name: "web".into(), tasks: tasks.into(), port_overrides, ..Default::default() };
+        let view =
+            RoutingView::new(&Table { services: vec![service], ..Table::default() }, &RoutingView::default());
+        let (web, target) =
+            (&view.services[0], Target { port: 80, protocol: Default::default(), keeps_host: true });
+        let chosen = (0..10).filter_map(|number| web.choose_for(target, number, &[]));
+        let found = BTreeMap::from_iter(chosen.map(|task| (task.endpoint, web.target_at(task, target).port)));
+        assert_eq!(found, [(tasks[0], 8080), (tasks[2], 80)].into());
     }
 }

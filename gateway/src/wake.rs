@@ -163,7 +163,7 @@ impl Gateway {
             let changed = self.table_changed.notified();
             let view = self.view();
             let service = resolve(&view, id, delivery)?;
-            let Some(task) = service.choose_task(self.random_number(), &[]) else {
+            let Some(task) = service.choose_for(delivery.target, self.random_number(), &[]) else {
                 service.wake_timeout.ok_or(Failure::NoTask)?;
                 self.queues.request_wake(id, delivery.client);
                 let _ = timeout(WAKE_INTERVAL, changed).await;
@@ -172,7 +172,7 @@ impl Gateway {
             if delivery.target.port == 0 {
                 return Err(Failure::NoTask);
             }
-            let upstream = UpstreamTarget::new(task.endpoint, delivery.target);
+            let upstream = UpstreamTarget::new(task.endpoint, service.target_at(task, delivery.target));
             match self.connector.connect(upstream, time_limit).await.err().map(|error| error.kind()) {
                 None => return Ok(()),
                 Some(std::io::ErrorKind::TimedOut) => time_limit = (time_limit * 2).min(PROBE_TIMEOUT[1]),

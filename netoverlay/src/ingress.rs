@@ -338,11 +338,10 @@ impl Ingress {
             || view.table.ports.iter().any(|port| {
                 port.protocol == request.protocol
                     && port.network == request.network
-                    && port.target_port == request.target.port()
                     && port
                         .backends
                         .iter()
-                        .any(|backend| backend.node == self.node && backend.address == *request.target.ip())
+                        .any(|backend| backend.node == self.node && port.target(backend) == request.target)
             })
     }
 }

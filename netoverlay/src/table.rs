@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
     sync::Arc,
 };
 
@@ -181,6 +181,28 @@ pub struct Service {
     pub split: Option<Split>,
     /// Its named endpoints, by lowercase name. They take precedence over its name and aliases.
     pub named: BTreeMap<String, NamedEndpoint>,
+    /// The SRV records of its named endpoints.
+    pub srv: BTreeMap<String, SrvPorts>,
+    /// The tasks with other rules than these. A task is in at most one subset.
+    pub subsets: Vec<Subset>,
+    /// Names by which an [`AllowRule`] can refer to some of its tasks.
+    pub task_groups: BTreeMap<String, BTreeSet<Ipv4Addr>>,
+}
+
+/// The port for each SRV label of a named endpoint: `_http._tcp`, or `_tcp` for a port without a name.
+pub type SrvPorts = BTreeMap<String, u16>;
+
+/// Tasks that are reached differently than the rest of their service.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Subset {
+    /// Their addresses.
+    pub tasks: BTreeSet<Ipv4Addr>,
+    /// The services that may connect to them.
+    pub access: Access,
+    /// The named endpoints that lead to them, with their port maps. That of a headless endpoint is empty.
+    pub named: BTreeMap<String, PortMap>,
+    /// Their SRV records in headless endpoints.
+    pub srv: BTreeMap<String, SrvPorts>,
 }
 
 /// The share of new connections that a canary gets.
@@ -225,7 +247,27 @@ impl Service {
             groups: Vec::new(),
             split: None,
             named: BTreeMap::new(),
+            srv: BTreeMap::new(),
+            subsets: Vec::new(),
+            task_groups: BTreeMap::new(),
         }
+    }
+
+    /// The subset of a task, if it has one.
+    pub fn subset_of(&self, task: Ipv4Addr) -> Option<&Subset> {
+        self.subsets.iter().find(|it| it.tasks.contains(&task))
+    }
+
+    /// Whether a named endpoint leads to a task.
+    pub fn is_member(&self, endpoint: &str, task: Ipv4Addr) -> bool {
+        self.subset_of(task).is_none_or(|it| it.named.contains_key(endpoint))
+    }
+
+    /// The name of the endpoint with this virtual IP.
+    pub fn endpoint_at(&self, vip: Ipv4Addr) -> Option<&str> {
+        let found =
+            self.named.iter().find(|(_, it)| matches!(it, NamedEndpoint::Mapped(own, _) if *own == vip));
+        found.map(|(name, _)| name.as_str())
     }
 
     /// The service's own virtual IP, and those of its named endpoints with their port maps.
@@ -299,6 +341,8 @@ pub struct PublishedPort {
     pub network: NetworkId,
     /// The port inside the tasks.
     pub target_port: u16,
+    /// The backends that listen on another port.
+    pub target_overrides: BTreeMap<Ipv4Addr, u16>,
     /// Whether a connection begins with a header of the PROXY protocol, version 2.
     pub proxy_protocol: bool,
     /// Whether each client's connections go to one task.
@@ -310,6 +354,12 @@ pub struct PublishedPort {
 }
 
 impl PublishedPort {
+    /// The address and port at which a backend is reached.
+    pub fn target(&self, backend: &Backend) -> SocketAddrV4 {
+        let port = self.target_overrides.get(&backend.address).copied().unwrap_or(self.target_port);
+        SocketAddrV4::new(backend.address, port)
+    }
+
     /// The key that identifies this port among the published ports of the same protocol.
     pub fn binding(&self) -> Binding {
         Binding { port: self.port, host_ip: self.host_ip }

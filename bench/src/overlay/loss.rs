@@ -94,6 +94,7 @@ fn table() -> Result<Table> {
         service: "web".into(),
         network,
         target_port: TARGET_PORT,
+        target_overrides: Default::default(),
         proxy_protocol: false,
         client_affinity: false,
         split: None,

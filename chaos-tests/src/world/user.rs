@@ -433,6 +433,7 @@ impl World {
             max_failure_permille: self.rng.pick(&[0, 0, 250]).unwrap_or(0),
             progress_deadline: Duration::from_secs(self.rng.pick(&[0, 20, 60]).unwrap_or(0)),
             on_delete: false,
+            paused: false,
             healthy_time: Duration::from_millis(self.rng.pick(&[0, 0, 1_500]).unwrap_or(0)),
         };
         let action = if self.rng.percent(20) { FailureAction::Continue } else { FailureAction::Pause };

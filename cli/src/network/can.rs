@@ -38,8 +38,9 @@ impl FromStr for ServicePort {
     fn from_str(text: &str) -> Result<Self, String> {
         let invalid = || format!("invalid destination `{text}`: expected SERVICE:PORT or SERVICE:PORT/udp");
         // The same syntax as an allow list entry, but the port is required.
-        let rswarm_control::model::Allow { from: service, port } = text.parse().map_err(|_| invalid())?;
-        let (port, protocol) = port.ok_or_else(invalid)?;
+        let rswarm_control::model::Allow { from: service, port, tasks } =
+            text.parse().map_err(|_| invalid())?;
+        let (port, protocol) = port.filter(|_| tasks.is_none()).ok_or_else(invalid)?;
         Ok(Self { service, port, protocol })
     }
 }

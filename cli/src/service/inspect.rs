@@ -107,6 +107,15 @@ fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<
             writeln!(out, " Virtual IP:\t{vip} on {}", named(network))?;
         }
     }
+    for subset in &spec.endpoint.subsets {
+        writeln!(out, "Task Subset:\t{}", subset.tasks)?;
+        for endpoint in &subset.named {
+            writeln!(out, " Endpoint:\t{endpoint}")?;
+        }
+        for entry in &subset.allow {
+            writeln!(out, " Allow From:\t{entry}")?;
+        }
+    }
     writeln!(out, "Endpoint Mode:\t{}", service.spec.endpoint.mode.name())?;
     if !service.endpoint.ports.is_empty() {
         writeln!(out, "Ports:")?;

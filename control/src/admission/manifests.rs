@@ -90,6 +90,13 @@ pub(super) fn restore(state: &State, owner: &str, released: &[Manifest]) -> Resu
             for revision in std::mem::replace(&mut new.revisions, old.revisions.clone()) {
                 new.push_revision(TemplateRevision { created_at: state.cluster_time(), ..revision });
             }
+            let services =
+                state.services().filter(|it| crate::model::namespace_of(&it.spec.name) == new.namespace);
+            let in_use = services
+                .filter(|_| !new.revisions.is_empty())
+                .flat_map(|it| state.templates_in_use(it))
+                .collect();
+            new.prune_history(Manifest::HISTORY_MAX, &in_use);
         }
         changes.push(Change::PutManifest(Box::new(new)));
     }

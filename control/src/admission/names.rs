@@ -69,6 +69,8 @@ pub(super) fn check(
     Ok(())
 }
 
+const SRV_RECORDS_MAX: usize = 256;
+
 fn check_named_endpoints(spec: &ServiceSpec) -> Result<(), Rejection> {
     let named = &spec.endpoint.named;
     if named.len() > ENDPOINTS_MAX {
@@ -76,6 +78,14 @@ fn check_named_endpoints(spec: &ServiceSpec) -> Result<(), Rejection> {
     }
     if named.iter().filter_map(|it| it.ports()).flatten().count() > MAPPED_PORTS_MAX {
         return invalid(format!("endpoint: too many mapped ports (maximum {MAPPED_PORTS_MAX} per service)"));
+    }
+    let subsets = spec.endpoint.subsets.iter().map(|it| &it.named);
+    for endpoints in subsets.chain([named]) {
+        if endpoints.iter().flat_map(|it| it.srv()).count() > SRV_RECORDS_MAX {
+            return invalid(format!(
+                "endpoint: too many SRV records (maximum {SRV_RECORDS_MAX} per service)"
+            ));
+        }
     }
     let mut seen = std::collections::BTreeSet::new();
     match named.iter().map(|it| it.name()).find(|name| !seen.insert(*name)) {

@@ -40,7 +40,7 @@ pub(super) fn qualify_spec(state: &State, spec: &mut ServiceSpec) -> Result<(), 
     spec.depends_on = confine_keys(namespace, "service", take(&mut spec.depends_on))?;
     spec.optional_dependencies = confine_services(namespace, &spec.optional_dependencies)?;
     // An allow list may name the clients on a shared network.
-    for entry in &mut spec.endpoint.allow {
+    for entry in spec.endpoint.allow_lists_mut().flatten() {
         // Elsewhere, `default/web` keeps its prefix, or qualifying it again would name another service.
         entry.from = match namespace {
             DEFAULT_NAMESPACE => resolve(namespace, &entry.from),

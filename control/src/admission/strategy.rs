@@ -265,7 +265,9 @@ fn check_update(
             "networks",
         ),
         (
-            spec.endpoint.ports != current.endpoint.ports || spec.endpoint.named != current.endpoint.named,
+            spec.endpoint.ports != current.endpoint.ports
+                || spec.endpoint.named != current.endpoint.named
+                || spec.endpoint.subsets != current.endpoint.subsets,
             "ports",
         ),
         (routes(spec) != routes(current), "HTTP routes"),

@@ -62,7 +62,7 @@ fn invalid_specs_are_rejected() {
 }
 
 fn allow(from: &str) -> Allow {
-    Allow { from: from.into(), port: None }
+    Allow { from: from.into(), port: None, tasks: None }
 }
 
 #[rustfmt::skip]

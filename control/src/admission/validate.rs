@@ -25,6 +25,7 @@ const MEMORY_BYTES_MIN: u64 = 4 << 20;
 /// Maximum number of rules of one kind in a placement: constraints, preferences, …
 const RULES_MAX: usize = 32;
 /// Maximum number of entries in an allow list.
+const SUBSETS_MAX: usize = 128;
 const ALLOW_MAX: usize = Allow::LIST_MAX;
 /// Maximum number of aliases of a service on one network.
 const ALIASES_MAX: usize = 32;
@@ -46,6 +47,15 @@ pub(super) fn check_service(spec: &ServiceSpec) -> Result<(), Rejection> {
     }
     if spec.mode.is_global() && !spec.task.placement.skew_limits.is_empty() {
         return invalid("max skew: not allowed for a global service, which runs one task on each node");
+    }
+    let can_pause = matches!(spec.mode, crate::model::Mode::Replicated { .. })
+        && spec.task.restart.in_place
+        && !spec.update.on_delete
+        && spec.strategy.is_none_or(|it| it.canary.or(it.once.canary).is_none());
+    if (spec.update.paused || spec.rollback.paused) && !can_pause {
+        return invalid(
+            "paused updates: only allowed for a replicated service with restarts in place, without a canary or OnDelete",
+        );
     }
     if spec.update.on_delete && spec.strategy.is_some_and(|it| it.canary.or(it.once.canary).is_some()) {
         return invalid("a service that updates tasks only on deletion cannot have a canary");
@@ -435,7 +445,31 @@ fn check_endpoint(spec: &EndpointSpec) -> Result<(), Rejection> {
             return invalid(format!("publish: port {}: the PROXY protocol requires TCP", port.target));
         }
     }
+    check_subsets(spec)?;
     check_allow_list(&spec.allow)
+}
+
+fn check_subsets(spec: &EndpointSpec) -> Result<(), Rejection> {
+    if spec.subsets.len() > SUBSETS_MAX {
+        return invalid(format!(
+            "endpoint: selectors divide the tasks into too many subsets (maximum {SUBSETS_MAX})"
+        ));
+    }
+    for subset in &spec.subsets {
+        let is_declared = |own: &crate::model::NamedEndpoint| {
+            spec.find_named(own.name()).is_some_and(|it| it.ports().is_some() == own.ports().is_some())
+        };
+        if (subset.port_targets.len(), subset.route_targets.len()) != (spec.ports.len(), spec.http.len())
+            || subset.named.len() > spec.named.len()
+            || !subset.named.iter().all(is_declared)
+        {
+            return invalid(
+                "endpoint: some tasks have their own ports, routes or named endpoints; change these in the manifests",
+            );
+        }
+        check_allow_list(&subset.allow)?;
+    }
+    Ok(())
 }
 
 fn check_allow_list(entries: &[Allow]) -> Result<(), Rejection> {
@@ -446,6 +480,9 @@ fn check_allow_list(entries: &[Allow]) -> Result<(), Rejection> {
     for entry in entries {
         if !entry.is_pattern() {
             name("allowed service", local_name(&entry.from))?;
+        }
+        if entry.is_pattern() && entry.tasks.is_some() {
+            return invalid(format!("allow from: {entry} selects tasks, so it must name one service"));
         }
         if entry.port.is_some_and(|(port, _)| port == 0) {
             return invalid("allow from: invalid port 0");

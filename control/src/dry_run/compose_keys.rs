@@ -109,13 +109,20 @@ pub(super) fn service_entries(
             out.set(&format!("depends_on.{}.required", short(other)), "false");
         }
     }
-    let EndpointSpec { mode, ports, client_affinity, allow, aliases, http, named } = endpoint;
+    let EndpointSpec { mode, ports, client_affinity, allow, aliases, http, named, subsets } = endpoint;
     out.set("deploy.endpoint_mode", kebab_case_name(mode));
     out.add_items("ports", ports.iter().map(port));
     out.set("client-affinity", client_affinity);
     out.add_items("allow-from", allow);
     out.add_items("x-http", http);
     out.add_items("x-endpoints", named);
+    for subset in subsets {
+        let key = format!("tasks[{}]", subset.tasks);
+        out.add_items(&format!("{key}.allow-from"), &subset.allow);
+        out.add_items(&format!("{key}.x-endpoints"), &subset.named);
+        out.add_items(&format!("{key}.port-targets"), &subset.port_targets);
+        out.add_items(&format!("{key}.route-targets"), &subset.route_targets);
+    }
     let TaskSpec { containers, resources, restart, placement, networks, force, on_node_loss, addresses } =
         &**task;
     for network in networks.iter().filter_map(|id| state.network(*id)) {
@@ -267,7 +274,9 @@ impl EntryBuilder<'_> {
             progress_deadline,
             healthy_time,
             on_delete,
+            paused,
         } = config;
+        self.add_optional(&format!("{key}.paused"), paused.then_some("true"));
         self.add_optional(&format!("{key}.on_delete"), on_delete.then_some("true"));
         self.set(&format!("{key}.parallelism"), parallelism);
         self.set(&format!("{key}.failure_action"), kebab_case_name(failure_action));

@@ -417,6 +417,7 @@ fn address_owner(state: &State, network: NetworkId, address: Ipv4Addr) -> Option
                 fails_startup_probe: false,
                 task: TaskId(0),
                 exposed_port: 0,
+                template: 0,
             };
             return Some(AddressOwner { entry: row, is_published: false, exposed_port: 0 });
         }
@@ -431,6 +432,7 @@ fn address_owner(state: &State, network: NetworkId, address: Ipv4Addr) -> Option
         spec_version: task.spec_version,
         fails_startup_probe: fails_startup_probe(task),
         task: names::id(task),
+        template: task.spec.template_hash(),
         exposed_port: 0,
     };
     let service = state.service(task.service);
@@ -505,6 +507,7 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
         is_autoscaled: false,
         wake_timeout: None,
         named: Vec::new(),
+        subsets: Vec::new(),
         run_of: service.run_of.clone(),
     };
     match part {
@@ -526,6 +529,7 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
                 http_source,
                 is_autoscaled: service.autoscale.is_some(),
                 wake_timeout: service.wake_timeout(),
+                subsets: super::subsets::for_published(service),
                 ..reached
             }
         }),
@@ -540,6 +544,7 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
                     .filter(|_| !service.spec.task.addresses.contains_key(&network)),
                 discovery: DiscoverySettings::from_service(service),
                 allow_list: spec.allow.clone(),
+                subsets: spec.subsets.clone(),
                 named: names::named_entries(service, network),
                 ..reached
             })

@@ -3,11 +3,15 @@
 
 use super::names::{self, DiscoverySettings, NamedEntry};
 use super::split::standby_versions;
-use super::{Backend, EndpointTable, NetworkTable, PublishedPort, Route, RoutedService, ServiceEntry};
+use super::subsets;
+use super::{
+    Backend, EndpointTable, NetworkTable, PortOverride, PublishedPort, Route, RoutedService, ServiceEntry,
+};
 use crate::http::HttpSource;
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::model::{
-    self, Allow, ChallengeResponse, HttpRoute, Labels, Network, NodeStatus, PortMode, Slot, TrafficSplit,
+    self, Allow, ChallengeResponse, HttpRoute, Labels, Network, NodeStatus, PortMode, Slot, TaskSubset,
+    TrafficSplit,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -103,6 +107,8 @@ pub struct ServiceAccess {
     pub run_of: Option<String>,
     /// Its named endpoints; only in a network's part.
     pub named: Vec<NamedEntry>,
+    /// The exceptions for some of its tasks. Their port targets follow `ports`, then `bound_ports`.
+    pub subsets: Vec<TaskSubset>,
 }
 
 impl ServiceAccess {
@@ -126,6 +132,8 @@ struct ExposedService<'a> {
     backends: Vec<Backend>,
     /// The exposed port of each backend's image; present only where routing needs it.
     exposed_ports: BTreeMap<Ipv4Addr, u16>,
+    /// The subset of each task that has one.
+    subsets: BTreeMap<Ipv4Addr, &'a TaskSubset>,
 }
 
 /// A network's number (VNI), and an address on it.
@@ -150,6 +158,8 @@ pub struct TaskEntry {
     pub task: TaskId,
     /// The lowest port that its image exposes; only in the part for published ports, and for services with labels.
     pub exposed_port: u16,
+    /// The hash of its pod template; 0 without one.
+    pub template: u64,
 }
 
 /// The traffic that a task may get, judged by the task's own state.
@@ -220,6 +230,7 @@ impl EndpointDirectory {
 
     fn services(&self, section: &Section, me: NodeId) -> Vec<ServiceEntry> {
         let mut rows = group_by_service(section);
+        let client_selectors = subsets::client_selectors(section);
         let entry = |(service, reached): (&ServiceId, &ServiceAccess)| {
             let rows = rows.remove(service).unwrap_or_default();
             let is_lost = |row: &TaskEntry| {
@@ -241,7 +252,13 @@ impl EndpointDirectory {
             let unready = rows.iter().filter(|((_, address), row)| {
                 lists_unready && !is_lost(row) && !is_standby(row.spec_version) && !is_used(*address)
             });
+            let as_client = client_selectors.get(reached.name.as_str()).into_iter().flatten().copied();
             ServiceEntry {
+                selections: subsets::select(
+                    reached.subsets.iter().map(|it| &it.tasks).chain(as_client),
+                    &rows,
+                ),
+                subsets: reached.subsets.clone(),
                 unready: unready.map(|((_, address), _)| *address).collect(),
                 service: *service,
                 name: reached.name.clone(),
@@ -332,7 +349,15 @@ impl EndpointDirectory {
             // All backends are on one network.
             let vni = usable.first().map_or(0, |(vni, _)| *vni);
             let backends = usable.into_iter().filter(|(on, _)| *on == vni).map(|(_, backend)| backend);
-            ExposedService { service: *service, access, vni, backends: backends.collect(), exposed_ports }
+            let subsets = subsets::by_address(&access.subsets, &rows);
+            ExposedService {
+                service: *service,
+                access,
+                vni,
+                backends: backends.collect(),
+                exposed_ports,
+                subsets,
+            }
         };
         section.services.iter().map(reached).collect()
     }
@@ -350,16 +375,25 @@ impl EndpointDirectory {
 
 fn published_ports(reached: &[ExposedService<'_>], me: NodeId) -> Vec<PublishedPort> {
     let mut ports = Vec::new();
-    for ExposedService { service, access, vni, backends, .. } in reached {
-        for port in access.ports.iter().chain(&access.bound_ports) {
-            let mut backends = backends.clone();
+    for ExposedService { service, access, vni, backends, subsets, .. } in reached {
+        for (index, port) in access.ports.iter().chain(&access.bound_ports).enumerate() {
+            let target = |backend: &Backend| {
+                let own =
+                    subsets.get(&backend.address).map(|it| it.port_targets.get(index).copied().unwrap_or(0));
+                own.unwrap_or(port.target)
+            };
+            let mut backends = Vec::from_iter(backends.iter().copied().filter(|it| target(it) != 0));
             if port.mode == PortMode::Host {
                 backends.retain(|backend| backend.node == me);
                 if backends.is_empty() {
                     continue;
                 }
             }
+            let overrides = backends.iter().filter(|it| target(it) != port.target);
             ports.push(PublishedPort {
+                overrides: overrides
+                    .map(|it| PortOverride { address: it.address, port: port.target, target: target(it) })
+                    .collect(),
                 published_port: port.published,
                 protocol: port.protocol,
                 target: port.target,
@@ -396,7 +430,10 @@ fn routed_services(reached: &[ExposedService<'_>]) -> Vec<RoutedService> {
         let is_explicit = source.as_ref().is_none_or(|source| source.labels.keys().any(names_port));
         let backends =
             of.backends.iter().filter(|it| is_explicit || [0, exposed_port].contains(&port_of(it)));
+        let ports = Vec::from_iter(source.iter().flat_map(|it| &it.routes).map(|it| it.port));
+        let backends = Vec::from_iter(backends.copied());
         RoutedService {
+            overrides: subsets::route_overrides(&ports, &backends, &of.subsets),
             service: of.service,
             name: of.access.name.clone(),
             legacy_http_routes: of.access.legacy_http_routes.clone(),
@@ -404,7 +441,7 @@ fn routed_services(reached: &[ExposedService<'_>]) -> Vec<RoutedService> {
             source,
             exposed_port,
             vni: of.vni,
-            backends: backends.copied().collect(),
+            backends,
             split: of.access.split,
             is_autoscaled: of.access.is_autoscaled,
             wake_timeout: of.access.wake_timeout,

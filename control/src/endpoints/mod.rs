@@ -10,6 +10,7 @@ mod directory;
 mod discovery_tests;
 mod names;
 mod split;
+mod subsets;
 
 pub(crate) use delta::is_routed;
 pub use delta::{
@@ -22,13 +23,14 @@ pub use directory::{
 };
 pub use names::{DiscoverySettings, NamedEntry};
 pub use split::remove_standby;
+pub use subsets::{PortOverride, Selection};
 
 use crate::assignment;
 use crate::http::{self, HttpSource, RouteCandidate};
 use crate::ids::{NetworkId, NodeId, ServiceId};
 use crate::model::{
     Allow, ChallengeResponse, HttpRoute, Labels, Network, NodeStatus, PortMode, Protocol, Service, Slot,
-    Task, TrafficSplit,
+    Task, TaskSubset, TrafficSplit,
 };
 use crate::state::State;
 use std::borrow::Cow;
@@ -108,6 +110,10 @@ pub struct ServiceEntry {
     pub named: Vec<NamedEntry>,
     /// Addresses of live tasks that are not ready; only if a named endpoint includes them.
     pub unready: Vec<Ipv4Addr>,
+    /// The exceptions for some of its tasks.
+    pub subsets: Vec<TaskSubset>,
+    /// Its tasks for the selectors of `subsets`, and for those of the network's allow lists.
+    pub selections: Vec<Selection>,
 }
 
 /// A task that may be given new connections.
@@ -145,6 +151,8 @@ pub struct PublishedPort {
     pub backends: Vec<Backend>,
     /// The only address on which the node listens; `None` means all.
     pub host_ip: Option<IpAddr>,
+    /// The backends with another container port than `target`.
+    pub overrides: Vec<PortOverride>,
     /// How new connections are divided between a canary and the other tasks.
     pub split: Option<TrafficSplit>,
 }
@@ -174,6 +182,8 @@ pub struct RoutedService {
     pub is_autoscaled: bool,
     /// How long a request that finds no task waits for one, if the service scales from zero.
     pub wake_timeout: Option<Duration>,
+    /// The backends with another container port than a route's.
+    pub overrides: Vec<PortOverride>,
 }
 
 /// The routes of each of these services, in the same order.

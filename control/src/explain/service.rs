@@ -48,6 +48,9 @@ impl Explainer<'_> {
         if let Some(status) = &service.update_status {
             explanation.facts.push(("Update", update(status)));
         }
+        if service.is_update_suspended() {
+            explanation.facts.push(("Paused", "changes wait for `kubectl rollout resume`".into()));
+        }
         if let Some((ordering, stable)) =
             service.ordering().zip(service.stable()).filter(|_| service.spec.is_partitioned())
         {

@@ -62,11 +62,12 @@ classify! {
     Platform { checked: ; harmless: os arch; }
     UpdateConfig {
         checked: failure_action;
-        harmless: parallelism delay monitor max_failure_permille order progress_deadline healthy_time on_delete;
+        harmless: parallelism delay monitor max_failure_permille order progress_deadline healthy_time on_delete paused;
     }
-    EndpointSpec { checked: ports http; harmless: mode client_affinity allow aliases named; }
+    EndpointSpec { checked: ports http; harmless: mode client_affinity allow aliases named subsets; }
+    TaskSubset { checked: ; harmless: tasks allow named port_targets route_targets; }
     PortSpec { checked: published; harmless: protocol target mode proxy_protocol host_ip; }
-    Allow { checked: ; harmless: from port; }
+    Allow { checked: ; harmless: from port tasks; }
     // Gateways connect only to tasks, also for forward authentication. Hostnames are a matter of quotas.
     HttpRoute { checked: options; harmless: address port; }
     // Differences are shown only where they are equivalent to the spec.

@@ -13,6 +13,8 @@ declare! {
         pub from: String,
         /// The only port of the containers that is allowed; `None` allows all ports and protocols.
         pub port: Option<(u16, Protocol)> [wire protocol, port],
+        /// The only tasks of that service that may connect, as in `db[slot=0]:5432`; `None` allows all.
+        pub tasks: Option<super::TaskSelector> [level 7],
     }
 }
 
@@ -70,12 +72,16 @@ impl FromStr for Allow {
             None => (text, None),
             Some((from, port)) => (from, Some(parse_port(port).ok_or_else(wrong)?)),
         };
+        let (from, tasks) = match from.strip_suffix(']').and_then(|it| it.split_once('[')) {
+            None => (from, None),
+            Some((from, tasks)) => (from, Some(tasks.parse().map_err(|_| wrong())?)),
+        };
         let local = local_name(from);
         let lacks_port = local != from && port.is_none() && ["tcp", "udp"].contains(&local);
         if local.is_empty() || local.contains('/') || lacks_port {
             return Err(wrong());
         }
-        Ok(Self { from: from.to_owned(), port })
+        Ok(Self { from: from.to_owned(), port, tasks })
     }
 }
 
@@ -94,6 +100,9 @@ pub(super) fn parse_port(text: &str) -> Option<(u16, Protocol)> {
 impl fmt::Display for Allow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.from)?;
+        if let Some(tasks) = &self.tasks {
+            write!(f, "[{tasks}]")?;
+        }
         match self.port {
             Some((port, protocol)) => write!(f, ":{port}/{protocol}"),
             None => Ok(()),
@@ -107,7 +116,7 @@ mod tests {
 
     #[test]
     fn entries_are_read_and_written() {
-        let entry = |from: &str, port| Ok(Allow { from: from.into(), port });
+        let entry = |from: &str, port| Ok(Allow { from: from.into(), port, tasks: None });
         let table = [
             ("web", entry("web", None), "web"),
             ("web:80", entry("web", Some((80, Protocol::Tcp))), "web:80/tcp"),

@@ -25,6 +25,8 @@ declare! {
         pub http: Vec<HttpRoute> [level 6] [json "Http"],
         /// The named endpoints. Each takes precedence over the service's own name or alias, if they are equal.
         pub named: Vec<NamedEndpoint> [level 7] [json "NamedEndpoints"],
+        /// The exceptions for some of the tasks, which the selectors of Kubernetes objects need.
+        pub subsets: Vec<super::TaskSubset> [level 7] [json elsewhere],
     }
 }
 

@@ -3,7 +3,7 @@
 
 use crate::ids::PayloadId;
 use crate::time::Timestamp;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 declare! {
     /// A Kubernetes object.
@@ -69,7 +69,15 @@ impl Manifest {
         let number = self.revisions.last().map_or(1, |it| it.number + 1);
         self.revisions.retain(|it| it.hash != revision.hash);
         self.revisions.push(TemplateRevision { number, ..revision });
-        self.truncate_history(Self::HISTORY_MAX);
+    }
+
+    /// Keeps `count` earlier templates, up to [`Self::HISTORY_MAX`], and those that tasks may still run.
+    pub fn prune_history(&mut self, count: usize, in_use: &BTreeSet<String>) {
+        let mut age = self.revisions.len();
+        self.revisions.retain(|it| {
+            age -= 1;
+            age <= count.min(Self::HISTORY_MAX) || in_use.contains(&it.hash)
+        });
     }
 
     /// Keeps at most `count` earlier templates.

@@ -46,6 +46,7 @@ mod stop_grace;
 mod strategy;
 mod strategy_update;
 mod subnet;
+mod subset;
 mod sync;
 mod task;
 mod task_reason;
@@ -120,6 +121,7 @@ pub use signal::signal_number;
 pub use spelling::Spelling;
 pub use strategy::*;
 pub use subnet::{ParseSubnetError, Subnet};
+pub use subset::{InvalidSelector, SlotSelector, TEMPLATE_HASH_LABEL, TaskSelector, TaskSubset};
 pub use sync::*;
 pub use task::{Desired, Observed, Slot, Task, TaskStatus};
 pub use task_reason::{PendingReason, TaskReason};
@@ -152,7 +154,7 @@ macro_rules! each_declared {
             Canary CanaryConfig CanaryPhase RolloutStrategy SkewLimit SlotOrdering StableRevision UpdateOptions
             Schedule CronJob CronRun CronRunState CronSpec Overlap
             FieldFile GrpcProbe LifecycleHook ScratchMount TaskField
-            Manifest TemplateRevision
+            Manifest TaskSubset TemplateRevision
             Autoscale AutoscalePolicy ScaleDecision
             BackupPolicy BackupRepository
             BackupResult BackupRun BackupSpec BackupVerification Consistency Retention StoredSnapshot

@@ -13,6 +13,7 @@ use std::str::FromStr;
 pub struct NamedEndpoint {
     name: String,
     kind: EndpointKind,
+    srv: BTreeMap<String, u16>,
 }
 
 /// What a named endpoint resolves to.
@@ -44,7 +45,7 @@ impl NamedEndpoint {
     /// # Errors
     /// If a name or a port is invalid.
     pub fn new(name: &str, kind: EndpointKind) -> Result<Self, InvalidEndpoint> {
-        let endpoint = Self { name: name.to_ascii_lowercase(), kind };
+        let endpoint = Self { name: name.to_ascii_lowercase(), kind, srv: BTreeMap::new() };
         let why = match &endpoint.kind {
             _ if !is_label(name) => "the name must be a DNS label: 1 to 63 letters, digits, `-` and `_`",
             EndpointKind::Cname(host) if host.len() > 253 || !host.split('.').all(is_label) => {
@@ -58,6 +59,28 @@ impl NamedEndpoint {
             _ => return Ok(endpoint),
         };
         Err(InvalidEndpoint { text: endpoint.to_string(), why })
+    }
+
+    /// Adds an SRV record: `_http._tcp=80`, or `_tcp=80` for a port without a name.
+    ///
+    /// # Errors
+    /// If the label or the port is invalid, or the endpoint is a CNAME.
+    pub fn with_srv(mut self, label: &str, port: u16) -> Result<Self, InvalidEndpoint> {
+        let (name, protocol) = label.split_once('.').unzip();
+        let is_valid = ["_tcp", "_udp"].contains(&protocol.unwrap_or(label))
+            && name.is_none_or(|it| it.len() > 1 && it.starts_with('_') && is_label(it));
+        self.srv.insert(label.to_ascii_lowercase(), port);
+        let why = match self.kind {
+            EndpointKind::Cname(_) => "a CNAME has no SRV records",
+            _ if !is_valid || port == 0 => "an SRV record has the form _NAME._tcp=PORT or _NAME._udp=PORT",
+            _ => return Ok(self),
+        };
+        Err(InvalidEndpoint { text: self.to_string(), why })
+    }
+
+    /// The port of each SRV record, by the labels that precede the endpoint's name.
+    pub fn srv(&self) -> &BTreeMap<String, u16> {
+        &self.srv
     }
 
     /// The name: a DNS label in lowercase.
@@ -84,7 +107,13 @@ impl FromStr for NamedEndpoint {
 
     fn from_str(text: &str) -> Result<Self, InvalidEndpoint> {
         let (name, kind) = text.split_once('=').unwrap_or((text, ""));
-        Self::new(name, parse_kind(kind).map_err(|why| InvalidEndpoint { text: text.to_owned(), why })?)
+        let (records, items): (Vec<_>, Vec<_>) = kind.split(',').partition(|it| it.starts_with('_'));
+        let kind =
+            parse_kind(&items.join(",")).map_err(|why| InvalidEndpoint { text: text.to_owned(), why })?;
+        records.into_iter().try_fold(Self::new(name, kind)?, |endpoint, record| {
+            let (label, port) = record.split_once('=').unwrap_or((record, ""));
+            endpoint.with_srv(label, port.parse().unwrap_or(0))
+        })
     }
 }
 
@@ -101,7 +130,8 @@ impl fmt::Display for NamedEndpoint {
                     ports.iter().map(|((port, protocol), target)| format!("{port}:{target}/{protocol}"));
                 f.write_str(&Vec::from_iter(ports).join(","))
             }
-        }
+        }?;
+        self.srv.iter().try_for_each(|(label, port)| write!(f, ",{label}={port}"))
     }
 }
 
@@ -146,10 +176,14 @@ mod tests {
             ("db=headless,unready", "db=headless,unready"),
             ("db=cname:db.example.com.", "db=cname:db.example.com"),
             ("db=none", "db=none"),
+            ("db=headless,_Peer._tcp=7000,_udp=53", "db=headless,_peer._tcp=7000,_udp=53"),
         ] {
             let endpoint: NamedEndpoint = text.parse().expect(text);
             assert_eq!(endpoint.to_string(), rendered);
             assert_eq!(rendered.parse(), Ok(endpoint));
+        }
+        for text in ["a=80,_x=1", "a=80,_x._tcp", "a=80,_x._sctp=1", "a=cname:b,_x._tcp=1", "a=_x._tcp=1"] {
+            assert!(text.parse::<NamedEndpoint>().is_err(), "{text}");
         }
         for text in
             "web web= =80 a.b=80 a=0:80 a=80:0 a=80,80:81 a=80/sctp a=cname: a=headless,80 a=1:2:3".split(' ')

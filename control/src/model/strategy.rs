@@ -1,6 +1,6 @@
 //! Rollout strategies: canaries and ordered slots. Both keep running a stable revision beside the current one.
 
-use super::{Revision, Service, ServiceSpec, Slot};
+use super::{FailureAction, Revision, Service, ServiceSpec, Slot};
 use crate::time::Timestamp;
 use std::ops::Range;
 use std::time::Duration;
@@ -185,7 +185,20 @@ impl Service {
         Some(TrafficSplit { spec_version: self.spec_version, percent: percent as u8 })
     }
 
-    /// The stable revision of a canary or of an ordered update.
+    /// Whether old tasks are replaced from the stable revision until an update reaches their slots.
+    pub(crate) fn has_fallback(&self) -> bool {
+        let update = &self.spec.update;
+        self.spec.task.restart.in_place
+            && !update.on_delete
+            && (update.failure_action != FailureAction::Continue || self.is_update_suspended())
+    }
+
+    /// Whether the spec [pauses](super::UpdateConfig::paused) its own rollout.
+    pub fn is_update_suspended(&self) -> bool {
+        self.active_update_config().paused
+    }
+
+    /// The stable revision of a canary, of an ordered update, or of an update with restarts in place.
     pub fn stable(&self) -> Option<StableRevision> {
         self.update_status.as_ref()?.stable
     }

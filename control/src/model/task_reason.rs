@@ -20,6 +20,8 @@ declare! {
         Restarting = "CrashLoopBackOff",
         /// An init container is running.
         Initializing = "Initializing",
+        /// An image could not be pulled.
+        PullFailed = "ErrImagePull",
     }
 }
 
@@ -35,6 +37,7 @@ impl TaskReason {
             Self::Unhealthy => "unhealthy container",
             Self::Restarting => "restarting container ",
             Self::Initializing => "running init container ",
+            Self::PullFailed => "cannot pull ",
             Self::NotReady => "not ready: ",
             Self::UpdateRejected => "has not been given ",
             Self::OutOfMemory => "killed by the kernel: out of memory",

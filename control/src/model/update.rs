@@ -28,6 +28,8 @@ declare! {
         pub healthy_time: Duration [wire healthy_time_ns] [json "HealthyTime"],
         /// Whether tasks keep their spec until something else replaces them, such as an eviction or a forced restart.
         pub on_delete: bool [level 7] [json "OnDelete"],
+        /// Whether changes of the task spec wait, as in a paused Deployment. Tasks are then created from the stable revision.
+        pub paused: bool [level 7] [json "Paused"],
     }
 }
 
@@ -43,6 +45,7 @@ impl Default for UpdateConfig {
             progress_deadline: Duration::from_secs(600),
             healthy_time: Duration::ZERO,
             on_delete: false,
+            paused: false,
         }
     }
 }
@@ -100,7 +103,7 @@ declare! {
         pub automatic: bool [json elsewhere],
         /// The canary that the update began with.
         pub canary: Option<super::Canary> [level 7] [json "Canary"],
-        /// The revision that runs beside a canary, or in the ordered slots that the update has not reached.
+        /// The revision that runs beside a canary, or in the slots that the update has not reached.
         pub stable: Option<super::StableRevision> [level 7] [json "Stable"],
     }
 }

@@ -163,7 +163,7 @@ fn has_failed(task: &Task) -> bool {
         || task.container_restarts() > 0
 }
 
-fn must_be_replaced(state: &State, service: &Service, task: &Task) -> bool {
+pub(super) fn must_be_replaced(state: &State, service: &Service, task: &Task) -> bool {
     state.is_lost(task) || update::must_leave_node(state, service, task) || !may_stay_on_node(state, task)
 }
 

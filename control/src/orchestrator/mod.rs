@@ -3,6 +3,7 @@
 pub(crate) mod canary;
 mod data;
 mod dependencies;
+mod fallback;
 mod global;
 mod job;
 mod loss;
@@ -65,6 +66,9 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId) {
                 continue;
             }
             return loss::record_retention_reasons(builder, id);
+        }
+        if let Some(fallback) = fallback::Fallback::new(builder, &service) {
+            fallback.restore_tasks(builder);
         }
         slots::stop_duplicate_tasks(builder, &service);
         slots::reconcile_slots(builder, &service);

@@ -1,5 +1,6 @@
 //! Replicated services: one slot for each replica.
 
+use super::fallback::Fallback;
 use super::pass_budget::PassBudget;
 use super::slots::Slots;
 use crate::ids::NodeId;
@@ -25,6 +26,8 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, replicas: u32)
         leaving.retain(|task| builder.state().may_be_running(task));
         let occupied = leaving.iter().map(|task| task.slot).collect();
         let stable = service.active_canary().and_then(|_| service.at_stable_revision());
+        let fallback = Fallback::new(builder, service).filter(|it| it.fills_new_slots(builder.state()));
+        let stable = stable.or(fallback.map(|it| it.stable));
         for slot in free {
             builder.create_task(
                 stable.as_ref().unwrap_or(service),

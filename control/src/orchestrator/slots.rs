@@ -1,6 +1,7 @@
 //! Keeps exactly one task in each slot. A slot never has two running tasks, and stays empty only if the restart policy
 //! requires it.
 
+use super::fallback::Fallback;
 use super::restart::{self, RestartDecision};
 use super::{data, global, job, update};
 use crate::ids::ServiceId;
@@ -32,11 +33,14 @@ pub(crate) fn open_slots(state: &State, service: ServiceId) -> Slots {
 /// node returns before the replacement runs, the original task is kept. A slot also has two tasks while a replacement
 /// is being prepared alongside the old task.
 pub(super) fn stop_duplicate_tasks(builder: &mut PlanBuilder, service: &Arc<Service>) {
+    let fallback = Fallback::new(builder, service);
     for tasks in builder.unsettled_slots(service).values().filter(|tasks| tasks.len() > 1) {
         let wanted = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
         let (absent, present): (Vec<_>, Vec<_>) = wanted().cloned().partition(|t| builder.state().is_lost(t));
         let runs = |task: &Arc<Task>| task.observed == Observed::Running;
-        let kept = match start_first_pair(builder, service, &present) {
+        let beside = fallback.as_ref().filter(|it| it.runs_beside(builder.state(), tasks));
+        let kept = beside.map(|it| it.kept_tasks(builder.state(), &present)).filter(|kept| !kept.is_empty());
+        let kept = match kept.or_else(|| start_first_pair(builder, service, &present)) {
             Some(kept) => kept,
             None => match preferred_task(&present) {
                 Some(best) => vec![best.clone()],
@@ -100,7 +104,7 @@ fn start_first_pair(
 
 /// Stops tasks whose nodes may no longer run them, and gives each empty slot a new task if one is due.
 pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>) {
-    let mut occupied = None;
+    let (mut occupied, fallback) = (None, Fallback::new(builder, service));
     for (slot, tasks) in &*builder.unsettled_slots(service) {
         let slot = *slot;
         let mut filled = false;
@@ -128,7 +132,8 @@ pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>)
         }
         let stable = retained_revision(service, slot, tasks)
             .or_else(|| super::ordered::revision_until_turn(builder.state(), service, tasks));
-        let service: &Service = stable.as_ref().unwrap_or(service);
+        let fallback = fallback.as_ref().filter(|it| it.fills(builder.state(), tasks));
+        let service: &Service = stable.as_ref().or(fallback.map(|it| &it.stable)).unwrap_or(service);
         match restart::decide_restart(service, tasks, builder.now) {
             RestartDecision::Never => {}
             RestartDecision::Wait(until) => {
@@ -150,7 +155,9 @@ pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>)
 pub(super) fn retained_revision(service: &Service, slot: Slot, tasks: &[Arc<Task>]) -> Option<Service> {
     let status = service.ordering().and(service.update_status.as_ref())?;
     let is_reached = tasks.last().is_some_and(|task| task.spec_version == service.spec_version);
-    let is_retained = service.holds_back(slot) || status.state == UpdateState::Paused && !tasks.is_empty();
+    let is_retained = service.holds_back(slot)
+        || service.is_update_suspended()
+        || status.state == UpdateState::Paused && !tasks.is_empty();
     if is_retained && !is_reached { service.at_stable_revision() } else { None }
 }
 

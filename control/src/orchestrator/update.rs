@@ -2,6 +2,7 @@
 //! The service's settings decide how many are replaced at once, whether the order is stop-first or start-first, and
 //! what happens on failures.
 
+use super::fallback::Fallback;
 use super::restart::{self, RestartDecision};
 use super::slots::{Slots, has_exited_early, inherit_restart_counters, retained_revision};
 use super::stall::stalled_slots;
@@ -32,7 +33,7 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     update_in_place(builder, &service);
     let all = builder.unsettled_slots(&service);
     let stalled = stalled_slots(builder, &service, &all);
-    let status = service.update_status.clone().filter(|status| status.state.is_moving());
+    let status = service.update_status.clone().filter(|_| is_updating(&service));
     if let Some(status) = &status
         && let Some(problem) = detect_failure(builder, &service, status, &all, &stalled)
     {
@@ -81,7 +82,9 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
         width => width as usize,
     };
     let mut budget = width.saturating_sub(busy);
+    let fallback = Fallback::new(builder, &service);
     for slot in leaving {
+        let (tasks, fallback) = (&all[&slot.slot], fallback.as_ref());
         let stops_first = service.active_update_config().order != UpdateOrder::StartFirst;
         let state = builder.state();
         let is_disrupted = |task: &Task| stops_first || volume_use::is_pinned(state, task);
@@ -90,13 +93,25 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
             continue;
         }
         // A slot whose tasks never ran is replaced regardless of the limit, since that interrupts nothing.
-        let counts = slot.tasks.iter().any(|task| task.status.running_at.is_some());
+        let counts = slot
+            .tasks
+            .iter()
+            .any(|task| task.status.running_at.is_some() || fallback.is_some_and(|it| it.is_starting(task)));
+        let is_retry = awaits_recovery(state, &service, tasks);
+        let beside = fallback.filter(|it| it.runs_beside(state, tasks));
+        let interrupted = fallback.filter(|_| is_retry && beside.is_none());
+        if let Some(due) = interrupted.and_then(|it| it.protected_until(&slot.tasks)) {
+            builder.defer_until(WaitSubject::Slot(id, slot.slot), due, WaitReason::Restart);
+            continue;
+        }
         let budget_left = if slot.must_move { budget.saturating_sub(waiting) } else { budget };
-        if budget_left > 0 || !counts || awaits_recovery(builder.state(), &service, &all[&slot.slot]) {
-            let stable = retained_revision(&service, slot.slot, &all[&slot.slot]);
-            let holds_up = replace(builder, stable.as_ref().unwrap_or(&service), &slot, &all[&slot.slot]);
+        if budget_left > 0 || !counts || is_retry {
+            let stable = retained_revision(&service, slot.slot, tasks);
+            let paused = fallback.filter(|it| !replaces_outdated(&service) && it.fills(state, tasks));
+            let revision = stable.as_ref().or(paused.map(|it| &it.stable)).unwrap_or(&service);
+            let holds_up = replace(builder, revision, &slot, tasks, beside);
             // If the previous release never became healthy, try the new release in this slot before any other slot.
-            let has_run = all[&slot.slot].iter().any(|task| task.status.running_at.is_some());
+            let has_run = tasks.iter().any(|task| task.status.running_at.is_some());
             let is_trial = has_run && slot.tasks.iter().any(|task| task.observed == Observed::Starting);
             budget = budget.saturating_sub(usize::from(holds_up && (counts || is_trial)));
         } else {
@@ -156,12 +171,14 @@ fn has_capacity(state: &State, service: &Service, task: &Task) -> bool {
 
 fn is_updating(service: &Service) -> bool {
     service.update_status.as_ref().is_some_and(|status| status.state.is_moving())
+        && !service.is_update_suspended()
 }
 
 /// Whether tasks with an outdated spec should be replaced. This stays true after an update completes, for tasks that
 /// could not be replaced because their node was paused or lost.
-fn replaces_outdated(service: &Service) -> bool {
+pub(super) fn replaces_outdated(service: &Service) -> bool {
     service.update_status.as_ref().is_none_or(|status| !status.state.is_paused())
+        && !service.is_update_suspended()
 }
 
 /// A slot with tasks that must be replaced.
@@ -258,12 +275,13 @@ pub(crate) fn is_settled_on(state: &State, service: &Service, task: &Task) -> bo
 
 /// Creates a slot's next task, and stops the old task either now or once the new task runs. If the new spec has already
 /// failed in this slot, the restart policy decides whether to try again. Returns whether other slots must wait for this
-/// slot; they do not wait for a slot that failed.
+/// slot; they do not wait for a slot that failed. With `beside`, a fallback task that is still starting stays too.
 fn replace(
     builder: &mut PlanBuilder,
     service: &Service,
     leaving: &OutdatedSlot,
     tasks: &[Arc<Task>],
+    beside: Option<&Fallback<'_>>,
 ) -> bool {
     if leaving.tasks.iter().any(|task| data::awaits_volume_move(builder.state(), task, true)) {
         return true;
@@ -293,12 +311,14 @@ fn replace(
         state.node_loss_policy(task) == OnNodeLoss::Wait && volume_use::is_pinned(state, task)
     };
     let stays = leaving.must_move && leaving.tasks.iter().any(is_bound);
+    let is_kept =
+        |task: &Task| task.observed == Observed::Running || beside.is_some_and(|it| it.is_starting(task));
     let overlaps = service.active_update_config().order == UpdateOrder::StartFirst
-        && leaving.is_running()
+        && leaving.tasks.iter().any(|task| is_kept(task))
         && !stays
         && crate::quota::allows_overlap(state, service);
     for task in &leaving.tasks {
-        if !(overlaps && task.observed == Observed::Running) {
+        if !(overlaps && is_kept(task)) {
             builder.stop_or_remove_task(task);
         }
     }
@@ -331,7 +351,9 @@ fn is_busy(builder: &mut PlanBuilder, service: &Service, tasks: &[Arc<Task>]) ->
             && is_current(state, service, task)
     });
     let Some(new) = new else { return false };
-    let has_predecessor = tasks.first().is_some_and(|first| first.meta.number < new.meta.number);
+    let is_fallback = |task: &Arc<Task>| service.has_fallback() && !is_current(state, service, task);
+    let has_predecessor = tasks.first().is_some_and(|first| first.meta.number < new.meta.number)
+        || tasks.iter().any(is_fallback);
     if new.failures > 0 || !has_predecessor {
         return false;
     }

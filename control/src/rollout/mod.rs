@@ -178,6 +178,9 @@ fn isolated_status(
             ),
         };
     }
+    if service.is_update_suspended() && !service.is_settled() {
+        return end(Stage::Paused, progress, "its spec pauses updates".into());
+    }
     let update = service.update_status.as_ref();
     if let Some(stage) = canary_stage(service, awaited, &progress) {
         return end(stage, progress, update.map(|status| status.message.clone()).unwrap_or_default());

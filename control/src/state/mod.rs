@@ -24,6 +24,7 @@ mod snapshot;
 mod subset;
 mod syncs;
 mod tables;
+mod templates;
 mod volumes;
 
 pub(crate) use apply::Transaction;

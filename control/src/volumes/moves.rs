@@ -216,7 +216,8 @@ fn choose_target<'a>(
 
 /// Whether a slot has a task that waits for a node, or one that is about to be replaced.
 fn needs_placement(state: &State, unit: &VolumeSlot) -> bool {
-    let is_paused = unit.service.update_status.as_ref().is_some_and(|status| status.state.is_paused());
+    let is_paused = unit.service.update_status.as_ref().is_some_and(|status| status.state.is_paused())
+        || unit.service.is_update_suspended();
     let leaves = |task: &Arc<Task>| {
         let is_barred = state.node_of_task(task).is_some_and(|node| must_leave_node(&[unit], node));
         task.is_live()

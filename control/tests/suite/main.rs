@@ -16,6 +16,7 @@ mod canary;
 mod contents;
 mod cron;
 mod disk;
+mod fallback;
 mod host_access;
 mod imports;
 mod namespaces;

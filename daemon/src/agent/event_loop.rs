@@ -283,7 +283,10 @@ impl AgentLoop {
                         Ok(()) => Observation::Prepared,
                         Err(error) => {
                             tracing::warn!(task = %task.id, error = format!("{error:#}"), "cannot prepare the task");
-                            Observation::Unpreparable(format!("{error:#}"))
+                            match error.is::<super::task_runner::PullError>() {
+                                true => Observation::PullFailed(format!("{error:#}")),
+                                false => Observation::Unpreparable(format!("{error:#}")),
+                            }
                         }
                     })
                 })

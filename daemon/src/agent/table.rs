@@ -3,10 +3,12 @@
 use super::route_ports::TargetPorts;
 use rswarm_control::endpoints as cluster_table;
 use rswarm_control::ids::{NetworkId, NodeId, ServiceId};
-use rswarm_control::model::{Allow, EndpointKind, Protocol, TrafficSplit, local_name};
+use rswarm_control::model::{
+    Allow, EndpointKind, NamedEndpoint, Protocol, TaskSelector, TrafficSplit, local_name,
+};
 use rswarm_control::policy;
 use rswarm_netoverlay::table as overlay;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -52,7 +54,9 @@ pub fn to_overlay_table(
         });
         let mut names: BTreeMap<Ipv4Addr, Vec<String>> = BTreeMap::new();
         let mut service_names: BTreeMap<ServiceId, Arc<str>> = BTreeMap::new();
-        let has_allow_lists = entry.services.iter().any(|service| !service.allow_list.is_empty());
+        let has_allow_lists = entry.services.iter().any(|service| {
+            !service.allow_list.is_empty() || service.subsets.iter().any(|it| !it.allow.is_empty())
+        });
         for service in &entry.services {
             // Tables from older versions contain no names.
             let is_unnamed = |it: &&cluster_table::Backend| {
@@ -63,7 +67,32 @@ pub fn to_overlay_table(
                 names.insert(*address, vec![format!("{name}.{slot}"), format!("{slot}.{name}")]);
             }
             service_names.insert(service.service, service.name.as_str().into());
+            let route_ports = targets.get(&service.service).cloned().unwrap_or_default();
+            let subset = |(subset, tasks): (&rswarm_control::model::TaskSubset, BTreeSet<Ipv4Addr>)| {
+                let route_ports = subset.route_targets.iter().copied().filter(|port| *port != 0).collect();
+                overlay::Subset {
+                    access: access_policy(entry.network.isolated, &subset.allow, &route_ports),
+                    named: subset
+                        .named
+                        .iter()
+                        .map(|it| (it.name().to_owned(), to_overlay_ports(it)))
+                        .collect(),
+                    srv: srv_ports(subset.named.iter()),
+                    tasks,
+                }
+            };
+            let task_group = |it: &cluster_table::Selection| {
+                (task_group_name(&service.name, &it.selector), it.addresses.iter().copied().collect())
+            };
             services.push(overlay::Service {
+                subsets: service
+                    .subset_members()
+                    .into_iter()
+                    .filter(|(_, tasks)| !tasks.is_empty())
+                    .map(subset)
+                    .collect(),
+                task_groups: service.selections.iter().map(task_group).collect(),
+                srv: srv_ports(service.named.iter().map(|it| &it.endpoint)),
                 network: number,
                 name: service.name.clone(),
                 aliases: service.aliases.iter().cloned().collect(),
@@ -80,7 +109,7 @@ pub fn to_overlay_table(
                 },
                 split: to_overlay_split(service.split, &service.backends),
                 named: service.named.iter().filter_map(|it| to_overlay_name(it, service)).collect(),
-                access: access_policy(entry.network.isolated, service, targets),
+                access: access_policy(entry.network.isolated, &service.allow_list, &route_ports),
             });
         }
         for (address, route) in entry.routes.iter().filter(|(_, route)| is_routable(&route.node)) {
@@ -119,6 +148,7 @@ pub fn to_overlay_table(
             client_affinity: port.client_affinity,
             network,
             target_port: port.target,
+            target_overrides: port.overrides.iter().map(|it| (it.address, it.target)).collect(),
             split: to_overlay_split(port.split, &port.backends),
             backends,
         });
@@ -144,29 +174,64 @@ fn gateway_target_ports(
         address: backend.address,
     };
     let backends: Vec<overlay::Backend> = backends.map(backend).collect();
-    let port = |target_port| overlay::RoutedPort { network, target_port, backends: backends.clone() };
-    targets.get(&service.service).into_iter().flatten().copied().map(port).collect()
+    let mut ports = Vec::new();
+    for &port in targets.get(&service.service).into_iter().flatten() {
+        let mut by_target = BTreeMap::from([(port, Vec::new())]);
+        for backend in &backends {
+            by_target
+                .entry(route_target(&service.overrides, backend.address, port))
+                .or_default()
+                .push(backend.clone());
+        }
+        by_target.remove(&0);
+        ports.extend(by_target.into_iter().map(|(target_port, backends)| overlay::RoutedPort {
+            network,
+            target_port,
+            backends,
+        }));
+    }
+    ports
+}
+
+/// The port at which a task serves the routes with this port; 0 if it does not.
+fn route_target(overrides: &[cluster_table::PortOverride], task: Ipv4Addr, port: u16) -> u16 {
+    overrides.iter().find(|it| (it.address, it.port) == (task, port)).map_or(port, |it| it.target)
+}
+
+/// The name for some tasks of a service. A selector can be too long for the name of an nftables set.
+fn task_group_name(service: &str, selector: &TaskSelector) -> String {
+    let digest = ring::digest::digest(&ring::digest::SHA256, selector.to_string().as_bytes());
+    format!(
+        "{service}.{}",
+        String::from_iter(digest.as_ref().iter().take(16).map(|byte| format!("{byte:02x}")))
+    )
+}
+
+fn srv_ports<'a>(endpoints: impl Iterator<Item = &'a NamedEndpoint>) -> BTreeMap<String, overlay::SrvPorts> {
+    endpoints.map(|it| (it.name().to_owned(), it.srv().clone())).collect()
+}
+
+fn to_overlay_ports(endpoint: &NamedEndpoint) -> overlay::PortMap {
+    let ports = endpoint.ports().into_iter().flatten();
+    ports.map(|((port, of), target)| ((to_overlay_protocol(*of), *port), *target)).collect()
 }
 
 /// Which clients may connect to a service's tasks. A route's port counts as published: gateways are always allowed.
-fn access_policy(
-    isolated: bool,
-    service: &cluster_table::ServiceEntry,
-    targets: &TargetPorts,
-) -> overlay::Access {
-    let allow = &service.allow_list;
+fn access_policy(isolated: bool, allow: &[Allow], route_ports: &BTreeSet<u16>) -> overlay::Access {
     if !policy::is_closed(isolated, allow) {
         return overlay::Access::Open;
     }
     let entry = |allow: &Allow| overlay::AllowRule {
-        service: allow.client().into(),
+        service: match &allow.tasks {
+            Some(tasks) => task_group_name(allow.client(), tasks).into(),
+            None => allow.client().into(),
+        },
         port: allow.port.map(|(port, of)| (to_overlay_protocol(of), port)),
     };
-    let gateways =
-        targets.get(&service.service).into_iter().flatten().copied().map(|port| overlay::AllowRule {
-            service: overlay::GATEWAY_SERVICE.into(),
-            port: Some((overlay::Protocol::Tcp, port)),
-        });
+    let gateways = route_ports.iter().map(|&port| overlay::AllowRule {
+        service: overlay::GATEWAY_SERVICE.into(),
+        port: Some((overlay::Protocol::Tcp, port)),
+    });
     overlay::Access::Only(allow.iter().map(entry).chain(gateways).collect())
 }
 
@@ -185,9 +250,8 @@ fn to_overlay_name(
     service: &cluster_table::ServiceEntry,
 ) -> Option<(String, overlay::NamedEndpoint)> {
     let endpoint = match entry.endpoint.kind() {
-        EndpointKind::Ports(ports) => {
-            let ports = ports.iter().map(|((port, of), target)| ((to_overlay_protocol(*of), *port), *target));
-            overlay::NamedEndpoint::Mapped(entry.vip?, ports.collect())
+        EndpointKind::Ports(_) => {
+            overlay::NamedEndpoint::Mapped(entry.vip?, to_overlay_ports(&entry.endpoint))
         }
         EndpointKind::Headless { includes_unready } => overlay::NamedEndpoint::Headless {
             unready: if *includes_unready { service.unready.clone() } else { Vec::new() },
@@ -214,25 +278,10 @@ mod tests {
 
     #[test]
     fn gateways_may_connect_to_the_port_of_a_route_also_on_an_isolated_network() {
-        let service = cluster_table::ServiceEntry {
-            service: ServiceId(7),
-            name: "web".into(),
-            aliases: Default::default(),
-            vip: None,
-            client_affinity: false,
-            backends: Vec::new(),
-            draining: Vec::new(),
-            allow_list: Vec::new(),
-            stack: String::new(),
-            split: None,
-            named: Vec::new(),
-            unready: Vec::new(),
-            run_of: None,
-        };
-        let routed = TargetPorts::from([(ServiceId(7), [8080].into()), (ServiceId(8), [9090].into())]);
+        let routed = BTreeSet::from([8080]);
         let port = Some((overlay::Protocol::Tcp, 8080));
         let gateways = overlay::AllowRule { service: overlay::GATEWAY_SERVICE.into(), port };
-        assert_eq!(access_policy(true, &service, &routed), overlay::Access::Only(vec![gateways]));
-        assert_eq!(access_policy(false, &service, &routed), overlay::Access::Open);
+        assert_eq!(access_policy(true, &[], &routed), overlay::Access::Only(vec![gateways]));
+        assert_eq!(access_policy(false, &[], &routed), overlay::Access::Open);
     }
 }

@@ -240,6 +240,7 @@ mod tests {
             vni: 0,
             backends: Vec::new(),
             host_ip: None,
+            overrides: Vec::new(),
         };
         let table = pb::Table::from(&EndpointTable { ports: vec![port], ..EndpointTable::default() });
         let replica = tables.published_ports();

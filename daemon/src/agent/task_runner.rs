@@ -79,6 +79,11 @@ pub fn parse_task_id(container: &str) -> Option<TaskId> {
     container.parse().ok().map(|id: ContainerId| id.task)
 }
 
+/// A task's image could not be pulled.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct PullError(String);
+
 impl TaskRunner {
     /// Pulls the images, joins the networks, and creates the containers. Does nothing if they already exist.
     ///
@@ -123,7 +128,8 @@ impl TaskRunner {
             uses_private_images: spec.uses_private_images,
             registry_credential: task.registry_credential,
         };
-        let image = self.pull(&task.service_name, &wanted).await?;
+        let image =
+            self.pull(&task.service_name, &wanted).await.map_err(|error| PullError(format!("{error:#}")))?;
         let (store, holder, held) = (self.images.clone(), image_lease_holder(&id), image.clone());
         let (config, lower) = run_blocking(move || {
             store.acquire_lease(&holder, &held)?;

@@ -1,7 +1,7 @@
 //! The part of a node's table that its gateway needs.
 
 use rswarm_control::endpoints::{
-    Backend, EndpointTable, GATEWAY_SERVICE_ID, NetworkTable, Route, RoutedService, compile_routes,
+    EndpointTable, GATEWAY_SERVICE_ID, NetworkTable, Route, RoutedService, compile_routes,
 };
 use rswarm_control::http::{self, GATEWAY_PORTS};
 use rswarm_control::ids::{NodeId, ServiceId};
@@ -35,8 +35,13 @@ impl Routes {
         let service = |(routed, routes): (&RoutedService, _)| Service {
             name: routed.name.clone(),
             routes,
-            tasks: routed.backends.iter().map(|backend| gateway_task(routed.vni, backend)).collect(),
+            tasks: routed.backends.iter().map(|backend| gateway_task(routed.vni, backend.address)).collect(),
             versions: routed.backends.iter().map(|backend| backend.spec_version).collect(),
+            port_overrides: routed
+                .overrides
+                .iter()
+                .map(|it| (gateway_task(routed.vni, it.address), it.port, it.target))
+                .collect(),
             own_address: own.get(&routed.vni).copied(),
             id: routed.service.0,
             split: routed.split.map(|it| Split { version: it.spec_version, percent: it.percent }),
@@ -53,7 +58,7 @@ impl Routes {
         let allowed_ports: BTreeSet<u16> =
             GATEWAY_PORTS.into_iter().filter(|port| !table.without_http && !is_published(*port)).collect();
         let nodes = table.routed_services.iter().flat_map(|routed| {
-            routed.backends.iter().map(|backend| (gateway_task(routed.vni, backend), backend.node))
+            routed.backends.iter().map(|backend| (gateway_task(routed.vni, backend.address), backend.node))
         });
         Self {
             services,
@@ -105,13 +110,14 @@ fn gateway_addresses(table: &EndpointTable, me: NodeId) -> BTreeMap<u32, Ipv4Add
     table.networks.values().filter_map(of_network).collect()
 }
 
-fn gateway_task(network: u32, backend: &Backend) -> Task {
-    Task { network, address: backend.address }
+fn gateway_task(network: u32, address: Ipv4Addr) -> Task {
+    Task { network, address }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rswarm_control::endpoints::Backend;
     use rswarm_control::endpoints::PublishedPort;
     use rswarm_control::model::{PortMode, Slot};
 
@@ -126,6 +132,7 @@ mod tests {
             split: None,
             is_autoscaled: false,
             wake_timeout: None,
+            overrides: Vec::new(),
             vni: 4096,
             backends: Vec::new(),
         }
@@ -144,6 +151,7 @@ mod tests {
             vni: 4096,
             backends: Vec::new(),
             host_ip: None,
+            overrides: Vec::new(),
             split: None,
         }
     }

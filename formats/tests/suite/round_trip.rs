@@ -227,6 +227,7 @@ pub(crate) fn possible(mut spec: ServiceSpec) -> ServiceSpec {
         route.options =
             route.options.iter().map(|it| format!("request-header={}:a,b", word(it))).take(1).collect();
     }
+    endpoint.subsets.clear();
     for allow in &mut endpoint.allow {
         allow.from = word(&allow.from);
         allow.port = allow.port.map(|(port, protocol)| (port.max(1), protocol));

@@ -12,8 +12,9 @@ pub(super) fn is_initialized(task: &Task) -> bool {
     reported(task, 0).state != ContainerState::Waiting
 }
 
-/// The `ContainerStatus` of the container with this name. `is_final` says that the pod ends with its task.
-pub(super) fn status(task: &Task, name: &str, is_final: bool) -> Option<Value> {
+/// The `ContainerStatus` of the container with this name. `is_final` says that the pod ends with its task, and
+/// `previous` is the attempt that the task retries.
+pub(super) fn status(task: &Task, previous: Option<&Task>, name: &str, is_final: bool) -> Option<Value> {
     let index = (0..task.spec.containers.len()).find(|index| container_name(&task.spec, *index) == name)?;
     let (spec, status) = (&task.spec.containers[index], reported(task, index));
     let start = task
@@ -40,11 +41,20 @@ pub(super) fn status(task: &Task, name: &str, is_final: bool) -> Option<Value> {
     let has_completed = spec.role == ContainerRole::Init
         && status.state == ContainerState::Exited
         && status.exit_code == Some(0);
+    let is_pull_failure = |task: &&Task| task.reason() == Some(TaskReason::PullFailed);
+    let pull_failure = Some(task).filter(is_pull_failure);
+    let earlier_pull_failure = previous.filter(is_pull_failure).filter(|_| task.observed < Observed::Ready);
     let state = match status.state {
+        ContainerState::Waiting if pull_failure.is_some() && task.failures == 0 => {
+            waiting("ErrImagePull", &task.status.error)
+        }
+        ContainerState::Waiting if pull_failure.or(earlier_pull_failure).is_some() => {
+            waiting("ImagePullBackOff", &pull_failure.or(earlier_pull_failure)?.status.error)
+        }
         ContainerState::Waiting if task.observed == Observed::Rejected => {
             waiting("CreateContainerError", &task.status.error)
         }
-        ContainerState::Waiting if task.failures > 0 => {
+        ContainerState::Waiting if task.failures > 0 && previous.filter(is_pull_failure).is_none() => {
             waiting("CrashLoopBackOff", "the previous pod has failed")
         }
         ContainerState::Waiting if task.spec.containers.iter().any(|it| it.role != ContainerRole::Main) => {

@@ -3,18 +3,17 @@
 use super::meta::{self, condition};
 use super::revisions::REVISION_ANNOTATION;
 use super::workload::{Workload, hash_of, revision_name};
+use crate::json::Json;
 use crate::object::Object;
+use crate::translate::labels;
 use rswarm_control::convergence;
 use serde_json::{Value, json};
-
-/// The label by which a Job selects its pods.
-pub(super) const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
 
 pub(super) fn with_status(workload: &Workload<'_>) -> Object {
     let (mut object, name) = (workload.object.clone(), workload.object.name());
     if object.kind() == "Job" {
         if object.0["spec"]["selector"].is_null() {
-            meta::set(&mut object, "spec.selector.matchLabels", JOB_NAME_LABEL, name);
+            meta::set(&mut object, "spec.selector.matchLabels", labels::JOB_NAME, name);
         }
         meta::set_section(&mut object, "status", super::job::status(workload));
         return object;
@@ -79,6 +78,12 @@ fn deployment_conditions(workload: &Workload<'_>, ready: usize, is_complete: boo
         None => convergence::deadline_exceeded_message(state, service.id, state.cluster_time()),
     });
     let progressing = match failure {
+        _ if workload.object.at("spec.paused").is_true() => {
+            let mut paused =
+                condition("Progressing", true, "DeploymentPaused", "Deployment is paused", since);
+            paused["status"] = "Unknown".into();
+            paused
+        }
         _ if is_complete => condition("Progressing", true, "NewReplicaSetAvailable", "", since),
         // Clients stop waiting for no other reason.
         Some(message) => condition("Progressing", false, "ProgressDeadlineExceeded", &message, since),

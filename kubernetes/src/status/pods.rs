@@ -1,11 +1,11 @@
 //! Tasks as Pods.
 
-use super::controllers::JOB_NAME_LABEL;
 use super::meta::{self, Scope, condition, non_empty, time};
 use super::workload::{self, Workload, hash_of, is_lost, revision_name};
 use super::{cluster, containers, native};
 use crate::json::Json;
 use crate::object::Object;
+use crate::translate::labels;
 use rswarm_control::model::{Desired, Observed, Service, Step, Task, local_name};
 use rswarm_control::state::State;
 use serde_json::{Value, json};
@@ -87,11 +87,12 @@ fn pod(workload: &Workload<'_>, service: &Service, task: &Task) -> Object {
     let pod_ip = own_ip.or(host_ip.clone().filter(|_| task.spec.is_on_host()));
     let is_final =
         service.spec.mode.is_job() || service.may_complete() && task.observed == Observed::Completed;
+    let previous = (task.failures > 0).then(|| previous_attempt(state, task)).flatten();
     let statuses = |key: &str| {
         let all = pod.0["spec"][key]
             .items()
             .iter()
-            .filter_map(|it| containers::status(task, it["name"].text(), is_final));
+            .filter_map(|it| containers::status(task, previous, it["name"].text(), is_final));
         Some(Vec::from_iter(all)).filter(|all| !all.is_empty() && task.node.is_some())
     };
     let phase = match task.observed {
@@ -117,6 +118,13 @@ fn pod(workload: &Workload<'_>, service: &Service, task: &Task) -> Object {
     pod
 }
 
+fn previous_attempt<'a>(state: &'a State, task: &Task) -> Option<&'a Task> {
+    let earlier = state.tasks_of(task.service).filter(|it| {
+        (it.slot, it.spec_version) == (task.slot, task.spec_version) && it.meta.number < task.meta.number
+    });
+    earlier.max_by_key(|it| it.meta.number).map(|it| &**it)
+}
+
 /// Adds the spec, the labels and the controller.
 fn apply_template(pod: &mut Object, workload: &Workload<'_>, service: &Service, task: &Task) {
     let (owner, name) = (&workload.object, pod.name().to_owned());
@@ -129,27 +137,18 @@ fn apply_template(pod: &mut Object, workload: &Workload<'_>, service: &Service, 
     meta::set_section(pod, "spec", template["spec"].clone());
     meta::set_controller(pod, owner);
     let hash = hash_of(&task.spec).unwrap_or_default();
-    let labels = match owner.kind() {
-        "Deployment" => {
-            meta::set_controller(
-                pod,
-                &workload.child("ReplicaSet", &revision_name(owner.name(), hash), task.meta.created_at),
-            );
-            vec![("pod-template-hash", hash.to_owned())]
-        }
+    match owner.kind() {
+        "Deployment" => meta::set_controller(
+            pod,
+            &workload.child("ReplicaSet", &revision_name(owner.name(), hash), task.meta.created_at),
+        ),
         "StatefulSet" => {
             meta::set(pod, "spec", "hostname", name.as_str());
             meta::set(pod, "spec", "subdomain", non_empty(owner.at("spec.serviceName").text()));
-            vec![
-                ("apps.kubernetes.io/pod-index", task.slot.to_string()),
-                ("controller-revision-hash", revision_name(owner.name(), hash)),
-                ("statefulset.kubernetes.io/pod-name", name),
-            ]
         }
-        "DaemonSet" => vec![("controller-revision-hash", hash.to_owned())],
-        "Job" => vec![(JOB_NAME_LABEL, owner.name().to_owned()), ("job-name", owner.name().to_owned())],
-        _ => Vec::new(),
-    };
+        _ => {}
+    }
+    let labels = labels::of_controller(owner.kind(), owner.name(), hash, &task.slot.to_string());
     labels.iter().for_each(|(key, value)| meta::set(pod, "metadata.labels", key, non_empty(value)));
 }
 

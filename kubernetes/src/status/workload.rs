@@ -4,7 +4,9 @@ use super::meta::{self, Scope};
 use super::native;
 use crate::object::Object;
 use crate::translate::{self, TEMPLATE_HASH_LABEL};
-use rswarm_control::model::{Manifest, Service, Slot, Task, TaskSpec, local_name, namespace_of, qualify};
+use rswarm_control::model::{
+    Manifest, Observed, Service, Slot, Task, TaskSpec, local_name, namespace_of, qualify,
+};
 use rswarm_control::state::State;
 use rswarm_control::{Timestamp, convergence};
 use serde_json::Value;
@@ -183,7 +185,17 @@ fn visible_tasks<'a>(state: &'a State, service: &Service, kind: &str) -> Vec<&'a
         let is_kept = |task: &Task| kind == "Job" && super::job::is_failed_pod(task);
         visible.extend(tasks.iter().copied().filter(|task| is_kept(task)));
         let last = last.filter(|task| !is_kept(task));
+        // While a new template waits for its next attempt, its failed pod appears beside the old one.
+        let attempt = tasks.iter().copied().rfind(|task| task.spec_version == service.spec_version);
+        let failed = attempt.filter(|task| {
+            matches!(task.observed, Observed::Failed | Observed::Rejected)
+                && task.is_wanted()
+                && !matches!(kind, "Pod" | "StatefulSet" | "Job")
+        });
         tasks.retain(|task| task.is_live() && !is_lost(state, task));
+        visible.extend(failed.filter(|_| {
+            !tasks.is_empty() && tasks.iter().all(|task| task.spec_version != service.spec_version)
+        }));
         // These pods are named after their slot, so a successor appears once its predecessor is gone.
         tasks.truncate(if matches!(kind, "Pod" | "StatefulSet") { 1 } else { usize::MAX });
         visible.extend(last.filter(|_| tasks.is_empty()));

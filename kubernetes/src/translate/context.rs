@@ -58,6 +58,8 @@ pub struct Workload<'a> {
     pub cron: Option<CronSpec>,
     /// The policy of the HorizontalPodAutoscaler that targets it.
     pub autoscale: Option<AutoscalePolicy>,
+    /// Its pods as selectors see them, during the translation of Services and policies.
+    pub(crate) pods: Vec<super::network::PodClass>,
 }
 
 /// A secret, config or registry credential that an object needs.

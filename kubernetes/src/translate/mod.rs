@@ -1,6 +1,7 @@
 //! Translates the objects of a namespace into services and contents.
 
 mod context;
+pub(crate) mod labels;
 mod names;
 pub mod namespace;
 pub mod network;
@@ -45,7 +46,7 @@ pub fn translate<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> Tr
             }
         }
         pod::translate(context, workload, diagnostics);
-        workloads::finish(workload, diagnostics);
+        workloads::finish(context, workload, diagnostics);
         placement::translate(context, workload, diagnostics);
     }
     scaling::translate(context, &mut workloads, diagnostics);

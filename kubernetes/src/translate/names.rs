@@ -3,8 +3,7 @@
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-/// The label of a task's main container that identifies the pod template that it came from.
-pub const TEMPLATE_HASH_LABEL: &str = "rswarm.pod-template-hash";
+pub use rswarm_control::model::TEMPLATE_HASH_LABEL;
 
 /// The name of a workload's service. It differs only if the workload's name has dots or more than 63 characters.
 pub fn service_name(workload: &str) -> String {

@@ -1,11 +1,11 @@
 //! Node selectors, affinities, tolerations and priorities.
 
 use super::context::{Context, Workload};
+use super::labels::matches_template;
 use super::names::service_name;
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::object::Field;
-use crate::selector;
 use crate::support::{Support, applied, warned, whole};
 use rswarm_control::model::{
     Affinity, AffinityRule, Constraint, ConstraintKey, ConstraintOp, PRIORITY_CRITICAL, PRIORITY_DEFAULT,
@@ -78,8 +78,7 @@ fn skew_limit(
     diagnostics: &mut Diagnostics,
 ) -> Option<SkewLimit> {
     let (selector, own) = (spread.at("labelSelector"), template.object);
-    let selects =
-        |it: &Field<'_>| !selector.is_null() && selector::matches(&selector, &it["metadata"]["labels"]);
+    let selects = |it: &Field<'_>| !selector.is_null() && matches_template(&selector, it);
     if own.kind() == "DaemonSet" {
         diagnostics.warn(spread, "has no effect: a DaemonSet has one pod on each eligible node");
         return None;
@@ -204,9 +203,7 @@ fn pod_affinity(
             }
         }
         let templates = context.all().filter_map(|object| object.pod_template());
-        let selected: Vec<_> = templates
-            .filter(|it| selector::matches(&term["labelSelector"], &it["metadata"]["labels"]))
-            .collect();
+        let selected: Vec<_> = templates.filter(|it| matches_template(&term["labelSelector"], it)).collect();
         match (rule, weight, selected.len()) {
             (AffinityRule::Together, None, 0) => diagnostics.missing(&term, "no workload has these labels"),
             (AffinityRule::Together, None, 2..) => {

@@ -1,11 +1,11 @@
 //! HorizontalPodAutoscalers and PodDisruptionBudgets, which become settings of their workloads.
 
 use super::context::{Context, Workload};
+use super::labels::matches_template;
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::object::Field;
 use crate::quantity::{self, number_or_percentage};
-use crate::selector;
 use crate::support::{Support, applied, warned, whole};
 use rswarm_control::model::{AutoscalePolicy, ServiceSpec};
 use std::time::Duration;
@@ -51,8 +51,7 @@ pub(super) fn translate(
     }
     for budget in context.of_kind("PodDisruptionBudget").iter().map(|it| it.at("spec")) {
         let is_selected = |it: &&mut Workload<'_>| {
-            !it.service.spec.mode.is_job()
-                && selector::matches(&budget["selector"], &it.template["metadata"]["labels"])
+            !it.service.spec.mode.is_job() && matches_template(&budget["selector"], &it.template)
         };
         let selected: Vec<_> = workloads.iter_mut().filter(is_selected).collect();
         if selected.len() > 1 {

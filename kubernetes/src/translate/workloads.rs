@@ -1,6 +1,6 @@
 //! How many pods a workload has, and how they are restarted and updated.
 
-use super::context::Workload;
+use super::context::{Context, Workload};
 use super::names::{TEMPLATE_HASH_LABEL, service_name, template_hash};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
@@ -10,7 +10,7 @@ use crate::support::{Support, applied, rejected, warned, whole};
 use rswarm_control::admission::field_names;
 use rswarm_control::model::{
     ContainerSpec, CronJob, CronSpec, DeclaredService, FailureAction, Mode, Overlap, RestartCondition,
-    RestartPolicy, Schedule, ServiceSpec, SlotOrdering, UpdateConfig, UpdateOrder,
+    RestartPolicy, Schedule, ServiceSpec, SlotOrdering, UpdateConfig, UpdateOrder, qualify,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,11 +23,7 @@ pub(super) const FIELDS: &[Support] = &[
         "replicas selector template minReadySeconds progressDeadlineSeconds revisionHistoryLimit",
     ),
     whole("DeploymentSpec", "strategy"),
-    rejected(
-        "DeploymentSpec",
-        "paused",
-        "rswarm cannot hold back later changes; apply them together instead",
-    ),
+    applied("DeploymentSpec", "paused"),
     applied("ReplicaSetSpec", "replicas selector template minReadySeconds"),
     applied("ReplicationControllerSpec", "replicas selector template minReadySeconds"),
     applied("DaemonSetSpec", "selector template minReadySeconds revisionHistoryLimit"),
@@ -81,11 +77,11 @@ pub(super) fn begin(object: &Object) -> Option<Workload<'_>> {
     let is_declared = |field: &&str| *field != "replicas" || replicas.is_some() || service.mode.is_job();
     let fields = field_names().filter(is_declared).map(str::to_owned).collect();
     let service = DeclaredService { spec: service, fields, networks: Vec::new() };
-    Some(Workload { object, template, service, cron: None, autoscale: None })
+    Some(Workload { object, template, service, cron: None, autoscale: None, pods: Vec::new() })
 }
 
 /// Completes a workload whose containers have been translated.
-pub(super) fn finish(workload: &mut Workload<'_>, diagnostics: &mut Diagnostics) {
+pub(super) fn finish(context: &Context<'_>, workload: &mut Workload<'_>, diagnostics: &mut Diagnostics) {
     let Workload { object, template, service: DeclaredService { spec: service, .. }, cron, .. } = workload;
     let task = Arc::make_mut(&mut service.task);
     if let Some(main) = task.containers.first_mut() {
@@ -103,6 +99,14 @@ pub(super) fn finish(workload: &mut Workload<'_>, diagnostics: &mut Diagnostics)
         if let Some(deadline) = template.at("spec.activeDeadlineSeconds").present() {
             diagnostics.error(&deadline, "only a pod that runs to completion can have a deadline");
         }
+    }
+    if service.update.paused
+        && context.state.service_by_name(&qualify(context.namespace, &service.name)).is_none()
+    {
+        diagnostics.error(
+            &object.at("spec.paused"),
+            "a new Deployment cannot be paused; create it with `replicas: 0`",
+        );
     }
     if object.kind() == "CronJob" {
         *cron = Some(cron_spec(&object.at("spec"), diagnostics));
@@ -180,6 +184,7 @@ fn update_config(spec: &Field<'_>, service: &ServiceSpec) -> UpdateConfig {
         healthy_time: seconds(&spec.at("minReadySeconds")).unwrap_or_default(),
         progress_deadline: seconds(&spec.at("progressDeadlineSeconds")).unwrap_or_default(),
         on_delete: strategy["type"] == "OnDelete",
+        paused: spec["paused"].is_true(),
         ..UpdateConfig::default()
     }
 }

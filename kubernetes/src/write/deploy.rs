@@ -101,7 +101,7 @@ impl Planner<'_> {
         sets: &mut Sets,
         last: &mut Vec<BatchStep>,
     ) {
-        let Workload { object, template, mut service, cron, autoscale } = workload;
+        let Workload { object, template, mut service, cron, autoscale, .. } = workload;
         let (key, name, state) = (object.key(), service.spec.name.clone(), self.state);
         let manifest = self.manifests[&key].clone();
         let is_submitted = self.submitted.contains(&key);

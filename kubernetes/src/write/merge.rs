@@ -264,8 +264,10 @@ impl Planner<'_> {
             change_cause: object.annotation("kubernetes.io/change-cause").unwrap_or_default().into(),
             created_at: self.now,
         });
-        manifest.truncate_history(
+        let service = self.state.service_by_name(&qualify(object.namespace(), &service_name(object.name())));
+        manifest.prune_history(
             object.at("spec.revisionHistoryLimit").integer().unwrap_or(Manifest::HISTORY_MAX),
+            &service.map(|it| self.state.templates_in_use(it)).unwrap_or_default(),
         );
     }
 }

@@ -6,6 +6,7 @@ mod apply;
 mod blocked;
 mod claims;
 mod policies;
+mod selectors;
 mod stacks;
 mod workloads;
 

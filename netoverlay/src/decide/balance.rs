@@ -199,6 +199,7 @@ mod tests {
             service: "web".into(),
             network: NetworkId::new(1).unwrap(),
             target_port: 80,
+            target_overrides: Default::default(),
             proxy_protocol: false,
             client_affinity: true,
             backends: tasks.iter().copied().map(backend).collect(),

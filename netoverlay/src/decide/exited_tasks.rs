@@ -104,6 +104,7 @@ mod tests {
                 service: "web".into(),
                 network: net(),
                 target_port: 80,
+                target_overrides: Default::default(),
                 proxy_protocol: false,
                 client_affinity: false,
                 split: None,

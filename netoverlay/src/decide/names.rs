@@ -8,6 +8,7 @@
 
 mod cname;
 mod named;
+mod srv;
 
 use std::{
     collections::HashMap,
@@ -76,6 +77,8 @@ struct NameEntry {
     is_task_name: bool,
     addresses: Vec<Ipv4Addr>,
     cname: Option<Name>,
+    /// The SRV records, if the name is a named endpoint.
+    srv: Option<Arc<[srv::SrvRecord]>>,
 }
 
 /// What a name resolves to.
@@ -118,7 +121,7 @@ impl NameTable {
             })
             .collect();
         let mut owners: HashMap<&str, Owner> = HashMap::new();
-        let served = named::served_names(table);
+        let (served, hostnames) = (named::served_names(table), srv::hostnames(table));
         for service in &table.services {
             let Some(net) = nets.get_mut(&service.network) else { continue };
             let stack = Some(&*service.stack).filter(|stack| !stack.is_empty()).map(Arc::from);
@@ -135,7 +138,7 @@ impl NameTable {
                 net.names.insert(vip, local.to_owned());
                 net.namespaces.insert(vip, owner.namespace.clone());
             }
-            net.add_named_endpoints(service, &owner, &served);
+            net.add_named_endpoints(service, &owner, &served, &hostnames);
             owners.insert(&service.name, owner);
         }
         for endpoint in &table.endpoints {
@@ -201,6 +204,11 @@ impl NameTable {
                 None => Resolution::Forward,
             };
         }
+        if query.query_type() == RecordType::SRV
+            && let Some((code, records)) = self.resolve_srv(networks, query.name(), rotation)
+        {
+            return finish(&request, code, records, transport);
+        }
         let mut chain = CnameChain::default();
         let addresses = loop {
             match self.find(networks, &key(&chain.last_name(query).to_utf8())) {
@@ -243,14 +251,24 @@ impl NameTable {
 
     /// Looks up a name for a container with these addresses.
     fn find(&self, networks: &[(NetworkId, Ipv4Addr)], name: &str) -> Option<Found> {
+        self.search(networks, name, |networks, namespace, name| self.find_in(networks, namespace, name))
+    }
+
+    /// Calls `find_in` with each namespace and local name that a name can stand for, until it finds something.
+    fn search<T>(
+        &self,
+        networks: &[(NetworkId, Ipv4Addr)],
+        name: &str,
+        find_in: impl Fn(&[(NetworkId, Ipv4Addr)], &str, &str) -> Option<T>,
+    ) -> Option<T> {
         let own = self.namespace_of(networks);
-        let in_own = |name: &str| self.find_in(networks, own?, name);
+        let in_own = |name: &str| find_in(networks, own?, name);
         let on_shared = |name: &str| {
             let (name, namespace) = name.rsplit_once('.')?;
             let shared =
                 networks.iter().filter(|(id, _)| self.nets.get(id).is_some_and(|net| net.network.shared));
             // The container's own names and stack have no precedence here.
-            self.find_in(&Vec::from_iter(shared.map(|(id, _)| (*id, Ipv4Addr::UNSPECIFIED))), namespace, name)
+            find_in(&Vec::from_iter(shared.map(|(id, _)| (*id, Ipv4Addr::UNSPECIFIED))), namespace, name)
         };
         in_own(name).or_else(|| on_shared(name)).or_else(|| {
             let qualified = name.strip_suffix(".cluster.local").unwrap_or(name).strip_suffix(".svc")?;
@@ -301,6 +319,7 @@ impl NetworkNames {
                 is_task_name,
                 addresses: addresses.to_vec(),
                 cname: None,
+                srv: None,
             }),
         }
     }
@@ -434,6 +453,9 @@ mod tests {
             split: None,
             named: Default::default(),
             groups: Vec::new(),
+            srv: Default::default(),
+            subsets: Vec::new(),
+            task_groups: Default::default(),
         };
         NameTable::new(&Table {
             nodes: vec![Node { id: NodeId::new("a"), underlay: "10.0.0.1:1".parse().unwrap() }],
@@ -490,6 +512,9 @@ mod tests {
             split: None,
             named: Default::default(),
             groups: Vec::new(),
+            srv: Default::default(),
+            subsets: Vec::new(),
+            task_groups: Default::default(),
         });
         let networks = vec![Network { shared: true, ..Network::new(net(BLUE), [10, 50, 1, 0], 24) }];
         let table = NameTable::new(&Table {

@@ -11,7 +11,7 @@ use std::{
 };
 
 use crate::table::{
-    Access, AllowRule, Endpoint, GATEWAY_SERVICE, Network, NetworkId, PortMap, Protocol, Table,
+    Access, AllowRule, Endpoint, GATEWAY_SERVICE, Network, NetworkId, PortMap, Protocol, Service, Table,
 };
 
 /// The rules of one network. Without rules, every task may connect to every other.
@@ -29,6 +29,8 @@ pub struct Policy {
     pub orphaned_tasks: BTreeSet<Ipv4Addr>,
     /// Whether the network denies by default, so that addresses without rules accept no connections.
     pub isolated: bool,
+    /// Whether connections to virtual IPs are checked again once their task is known, because its rules may differ.
+    pub checks_translated: bool,
 }
 
 /// A connection, described by its first packet.
@@ -60,22 +62,27 @@ impl Policy {
         let endpoints = || table.endpoints.iter().filter(|endpoint| on(endpoint.network));
         let mut policy = Self { isolated: network.isolated, ..Self::default() };
         let mut listed: BTreeMap<&str, bool> = BTreeMap::new();
+        // The key of the rules for each task in a subset; `None` if it is open.
+        let mut subset_keys: BTreeMap<Ipv4Addr, Option<Arc<str>>> = BTreeMap::new();
         for service in services() {
-            let (is_closed, allowed) = match &service.access {
-                Access::Open => (network.isolated, &[][..]),
-                Access::Only(allowed) => (true, &allowed[..]),
-            };
-            listed.insert(&service.name, is_closed);
-            if is_closed {
-                let name: Arc<str> = service.name.as_str().into();
-                policy.protected_addresses.extend(service.vip.map(|vip| (vip, name.clone())));
-                for (vip, ports) in service.vips().filter_map(|(vip, ports)| Some((vip, ports?))) {
-                    // The address cannot collide with a service name, which has no dots.
-                    let key: Arc<str> = vip.to_string().into();
-                    policy.protected_addresses.insert(vip, key.clone());
-                    policy.rules.insert(key, rules_before_mapping(allowed, ports));
-                }
-                policy.rules.insert(name, allowed.iter().cloned().collect());
+            let own = allowed_clients(&service.access, network);
+            listed.insert(&service.name, own.is_some());
+            // Neither these keys nor addresses can collide with a service name, which has no dots.
+            for (index, subset) in service.subsets.iter().enumerate() {
+                let allowed = allowed_clients(&subset.access, network);
+                let key = allowed.map(|_| Arc::<str>::from(format!("{}.{index}", service.name)));
+                subset_keys.extend(subset.tasks.iter().map(|task| (*task, key.clone())));
+                policy.rules.extend(key.zip(allowed.map(|it| it.iter().cloned().collect())));
+                policy.checks_translated |= own.is_some() || allowed.is_some();
+            }
+            let name: Arc<str> = service.name.as_str().into();
+            policy.rules.extend(own.map(|it| (name.clone(), it.iter().cloned().collect())));
+            for (vip, ports) in service.vips() {
+                let Some(rules) = vip_rules(service, network, vip, ports) else { continue };
+                let is_plain = ports.is_none() && service.subsets.is_empty();
+                let key = if is_plain { name.clone() } else { vip.to_string().into() };
+                policy.protected_addresses.insert(vip, key.clone());
+                policy.rules.insert(key, rules);
             }
         }
         let closed = |endpoint: &Endpoint| match &endpoint.service {
@@ -88,8 +95,11 @@ impl Policy {
         let is_gone = |service: &Arc<str>| !listed.contains_key(&**service);
         let gone = endpoints().filter(|endpoint| endpoint.service.as_ref().is_some_and(is_gone));
         policy.orphaned_tasks = gone.map(|endpoint| endpoint.address).collect();
-        for endpoint in endpoints().filter(|endpoint| closed(endpoint)) {
-            let service = endpoint.service.clone().unwrap_or_default();
+        for endpoint in endpoints() {
+            let own = || closed(endpoint).then(|| endpoint.service.clone().unwrap_or_default());
+            let Some(service) = subset_keys.get(&endpoint.address).cloned().unwrap_or_else(own) else {
+                continue;
+            };
             policy.rules.entry(service.clone()).or_default();
             policy.protected_addresses.insert(endpoint.address, service);
             policy.tasks.insert(endpoint.address);
@@ -105,6 +115,10 @@ impl Policy {
             for name in names.filter_map(|name| named.get(name)) {
                 policy.members.entry(name.clone()).or_default().insert(endpoint.address);
             }
+        }
+        for (group, tasks) in services().flat_map(|service| &service.task_groups) {
+            let name = named.get(group.as_str()).filter(|_| !tasks.is_empty());
+            policy.members.extend(name.map(|name| (name.clone(), tasks.clone())));
         }
         policy
     }
@@ -138,6 +152,37 @@ impl Policy {
     }
 }
 
+/// The rules for a task with this access; `None` if it is open.
+fn allowed_clients<'a>(access: &'a Access, network: &Network) -> Option<&'a [AllowRule]> {
+    match access {
+        Access::Open => network.isolated.then_some(&[]),
+        Access::Only(allowed) => Some(allowed),
+    }
+}
+
+/// The connections to a virtual IP that any of its tasks allows; `None` if it is open.
+fn vip_rules(
+    service: &Service,
+    network: &Network,
+    vip: Ipv4Addr,
+    ports: Option<&PortMap>,
+) -> Option<BTreeSet<AllowRule>> {
+    let name = service.endpoint_at(vip);
+    let subsets = service.subsets.iter().filter_map(|subset| match name {
+        Some(name) => Some((&subset.access, Some(subset.named.get(name)?))),
+        None => Some((&subset.access, None)),
+    });
+    let mut rules = BTreeSet::new();
+    for (access, ports) in subsets.chain([(&service.access, ports)]) {
+        let allowed = allowed_clients(access, network)?;
+        match ports {
+            Some(ports) => rules.extend(rules_before_mapping(allowed, ports)),
+            None => rules.extend(allowed.iter().cloned()),
+        }
+    }
+    Some(rules)
+}
+
 /// Allow lists name container ports, but connections are checked before their port is mapped.
 fn rules_before_mapping(allowed: &[AllowRule], ports: &PortMap) -> BTreeSet<AllowRule> {
     let mut rules: BTreeSet<_> = allowed.iter().filter(|rule| rule.port.is_none()).cloned().collect();
@@ -151,7 +196,7 @@ fn rules_before_mapping(allowed: &[AllowRule], ports: &PortMap) -> BTreeSet<Allo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::table::{NodeId, Service};
+    use crate::table::NodeId;
 
     const TCP: u8 = 6;
     const UDP: u8 = 17;

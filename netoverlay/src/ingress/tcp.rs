@@ -5,7 +5,7 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     io,
-    net::{Ipv4Addr, SocketAddr, SocketAddrV4},
+    net::{Ipv4Addr, SocketAddr},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -316,7 +316,7 @@ impl Ingress {
         backend: Backend,
         call: ClientAddresses,
     ) -> Result<(Backend, Upstream), FailedAttempt> {
-        let target = SocketAddrV4::new(backend.address, port.target_port);
+        let target = port.target(&backend);
         let error = |why: &dyn std::fmt::Display| FailedAttempt {
             reason: format!("{target} on {}: {why}", backend.node),
             was_disconnected: false,

@@ -212,7 +212,7 @@ impl Ingress {
         let published = view.port(Protocol::Udp, port)?;
         let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
         for backend in balance::backend_order(published, client.ip(), rotation, &view.suspects) {
-            let target = SocketAddrV4::new(backend.address, published.target_port);
+            let target = published.target(&backend);
             if backend.node == self.node {
                 if let Ok(task) = self.connect_local(published.network, client, target) {
                     return Some((backend, Upstream::Local(task)));

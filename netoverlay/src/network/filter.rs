@@ -35,17 +35,27 @@ pub struct Vip {
     pub split: Option<Split>,
     /// The only ports that are accepted. `None` accepts every port and protocol unchanged.
     pub ports: Option<PortMap>,
+    /// The tasks that have another map than `ports`.
+    pub task_ports: BTreeMap<Ipv4Addr, PortMap>,
 }
 
 impl Vip {
-    /// Whether a new connection to the same port would reach the same container port.
-    fn maps_port_of(&self, Connection { original, reply, .. }: &Connection) -> bool {
+    /// The port map for connections to a task.
+    pub(super) fn ports_of(&self, task: Ipv4Addr) -> Option<&PortMap> {
+        self.task_ports.get(&task).or(self.ports.as_ref())
+    }
+
+    /// Whether a new connection to the same port and task would reach the same container port.
+    fn maps_port_of(&self, task: Ipv4Addr, Connection { original, reply, .. }: &Connection) -> bool {
         let mapping = (original.protocol, original.destination_port, reply.source_port);
-        self.ports.as_ref().is_none_or(|ports| {
-            ports
-                .iter()
-                .any(|(&(protocol, port), &target)| (protocol_number(protocol), port, target) == mapping)
-        })
+        // The map of a task that has left is no longer known.
+        self.ports_of(task)
+            .filter(|_| !self.closed.contains(&task) && !self.draining.contains(&task))
+            .is_none_or(|ports| {
+                ports
+                    .iter()
+                    .any(|(&(protocol, port), &target)| (protocol_number(protocol), port, target) == mapping)
+            })
     }
 }
 
@@ -157,6 +167,7 @@ pub(super) fn revokes_connections(before: &Backends, now: &Backends) -> bool {
             !old.backends.iter().chain(&old.draining).all(keeps)
                 || !new.closed.is_subset(&old.closed)
                 || old.ports != new.ports
+                || old.backends.iter().any(|task| old.ports_of(*task) != new.ports_of(*task))
         })
     };
     before.policy != now.policy || before.outdated && !now.outdated || before.vips.iter().any(ends)
@@ -188,7 +199,7 @@ impl<'a> ConntrackRules<'a> {
             return false;
         }
         let is_retained =
-            self.vips.get(&destination).filter(|vip| vip.maps_port_of(connection)).is_some_and(|vip| {
+            self.vips.get(&destination).filter(|vip| vip.maps_port_of(task, connection)).is_some_and(|vip| {
                 vip.backends.contains(&task)
                     || (vip.draining.contains(&task)
                         && (!vip.closed.contains(&task)
@@ -198,6 +209,13 @@ impl<'a> ConntrackRules<'a> {
             || (self.is_between_tasks(source, destination) && {
                 let (protocol, port) = (connection.original.protocol, connection.original.destination_port);
                 self.policy.must_close(NewConnection { source, destination, protocol, port })
+                    || self.policy.checks_translated
+                        && self.policy.must_close(NewConnection {
+                            source,
+                            destination: task,
+                            protocol,
+                            port: connection.reply.source_port,
+                        })
             })
     }
 
@@ -243,6 +261,7 @@ mod tests {
             affinity,
             split: None,
             ports: None,
+            task_ports: BTreeMap::new(),
         };
         let vips = vec![vip(100, &[3, 4], false), vip(101, &[3, 4], true), vip(102, &[], false)];
         let backends = Backends { vips, ..Backends::default() };
@@ -312,6 +331,7 @@ mod tests {
                 affinity: false,
                 split: None,
                 ports: None,
+                task_ports: BTreeMap::new(),
             }],
             ..Backends::default()
         };

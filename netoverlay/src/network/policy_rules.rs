@@ -10,7 +10,8 @@ use crate::{
     device::{
         conntrack::TCP,
         nft::{
-            Chain, Elements, Field, RejectWith, Rule, Set, Statement, Table, Value, Verdict, ct, tcp_flags,
+            Base, Chain, ChainKind, Elements, Field, Hook, RejectWith, Rule, Set, Statement, Table, Value,
+            Verdict, ct, priority, tcp_flags,
         },
     },
 };
@@ -76,6 +77,14 @@ pub(super) fn add(table: &mut Table, spec: &Spec, policy: &Policy) -> Vec<Rule> 
         ],
     ));
     let unknown = || Statement::AnyOf(Field::CtState, UNTRACKED_STATES);
+    if policy.checks_translated {
+        let guarded = Statement::VerdictOf(vec![Field::IpDestination], "guarded".to_owned());
+        table.chains.push(Chain::base(
+            "translated",
+            Base::new(ChainKind::Filter, Hook::Forward, priority::FILTER),
+            vec![Rule(vec![Statement::AnyOf(Field::CtStatus, ct::DNAT), unknown(), guarded])],
+        ));
+    }
     let mut rules = vec![
         Rule(vec![
             Statement::AnyOf(Field::CtState, ct::NEW),
@@ -135,6 +144,7 @@ mod tests {
             allow("x", None),
         ]);
         let policy = Policy {
+            checks_translated: false,
             protected_addresses: BTreeMap::from([
                 (ip(20), "db".into()),
                 (ip(101), "db".into()),

@@ -1,7 +1,7 @@
 //! The DNAT rules of one virtual IP. They match the port, pick a side of the traffic split, and then one of its tasks.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
 };
 
@@ -19,6 +19,38 @@ pub(super) fn add(table: &mut Table, vip: &Vip) -> Vec<Rule> {
             if vip.affinity { balance::assign_buckets(tasks) } else { tasks.iter().copied().collect() };
         tasks.into_iter().map(IpAddr::V4).collect()
     };
+    if let Some(ports) = vip.ports.as_ref().filter(|_| !vip.task_ports.is_empty()) {
+        let keys: BTreeSet<_> = vip.task_ports.values().chain([ports]).flat_map(|it| it.keys()).collect();
+        let mut rules = Vec::new();
+        for &(protocol, port) in keys {
+            let mut groups: BTreeMap<u16, BTreeSet<Ipv4Addr>> = BTreeMap::new();
+            for &task in &vip.backends {
+                if let Some(target) = vip.ports_of(task).and_then(|it| it.get(&(protocol, port))) {
+                    groups.entry(*target).or_default().insert(task);
+                }
+            }
+            // Each container port takes its share of the connections that the earlier rules have left.
+            let mut left: u32 = groups.values().map(|tasks| tasks.len() as u32).sum();
+            for (target, tasks) in groups {
+                let count = tasks.len() as u32;
+                let mut rule = vec![
+                    Statement::Is(Field::Protocol, Value::Byte(protocol_number(protocol))),
+                    Statement::Is(Field::DestinationPort, Value::Port(port)),
+                ];
+                if count < left {
+                    let name = format!("share-{}-{protocol}-{port}-{target}", vip.address);
+                    let elements = Elements::Keys((0..count).map(|it| vec![Value::Number(it)]).collect());
+                    table.sets.push(Set { name: name.clone(), key: vec![Field::Mark], elements });
+                    rule.push(Statement::PickIn(pick, left, name));
+                }
+                rule.push(Statement::Dnat(Target::Of(pick, targets(&tasks), Some(target))));
+                rules.push(Rule(rule));
+                left -= count;
+            }
+        }
+        rules.push(refuse_rule());
+        return rules;
+    }
     let sides = match &vip.split {
         Some(split)
             if !vip.backends.is_disjoint(&split.canaries) && !vip.backends.is_subset(&split.canaries) =>
@@ -45,5 +77,9 @@ pub(super) fn add(table: &mut Table, vip: &Vip) -> Vec<Rule> {
         let protocol = Statement::Is(Field::Protocol, Value::Byte(protocol_number(protocol)));
         rules(vec![protocol, Statement::Is(Field::DestinationPort, Value::Port(port))], Some(target))
     });
-    mapped.chain([Rule(vec![Statement::Verdict(Verdict::Goto("refuse".to_owned()))])]).collect()
+    mapped.chain([refuse_rule()]).collect()
+}
+
+fn refuse_rule() -> Rule {
+    Rule(vec![Statement::Verdict(Verdict::Goto("refuse".to_owned()))])
 }

@@ -534,11 +534,23 @@ fn backends(view: &View, address_nodes: &AddressNodes<'_>, node: &NodeId, networ
     let vips = vips.map(|(service, (address, ports))| {
         let node_of = |address: &Ipv4Addr| address_nodes.get(&(network, *address)).copied().cloned();
         let set = |tasks: Vec<Ipv4Addr>| tasks.into_iter().collect::<BTreeSet<_>>();
-        let backends = set(balance::usable_backends(&service.backends, &view.suspects, node_of));
-        let draining = set(balance::responsive_backends(&service.draining, &view.suspects, node_of));
-        let all = set([&service.backends[..], &service.draining].concat());
+        let name = service.endpoint_at(address);
+        let members = |tasks: &[Ipv4Addr]| {
+            Vec::from_iter(
+                tasks.iter().copied().filter(|task| name.is_none_or(|it| service.is_member(it, *task))),
+            )
+        };
+        let (serving, leaving) = (members(&service.backends), members(&service.draining));
+        let backends = set(balance::usable_backends(&serving, &view.suspects, node_of));
+        let draining = set(balance::responsive_backends(&leaving, &view.suspects, node_of));
+        let all = set([serving, leaving].concat());
+        let own_ports = |task: &Ipv4Addr| {
+            let own = service.subset_of(*task)?.named.get(name?).filter(|own| Some(*own) != ports)?;
+            Some((*task, own.clone()))
+        };
         Vip {
             address,
+            task_ports: all.iter().filter_map(own_ports).collect(),
             // An unresponsive node may only be stalled: established connections wait for it, as they do elsewhere.
             closed: &(&all - &backends) - &draining,
             backends,

@@ -219,6 +219,7 @@ fn vip(last: u8, backends: &[u8]) -> Vip {
         affinity: false,
         split: None,
         ports: None,
+        task_ports: Default::default(),
     }
 }
 

@@ -23,7 +23,7 @@ messages! {
     }
     ServiceAccess = pb::TableService {
         name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow_list [allow], legacy_http_routes [http], http_labels,
-        http_source, split, is_autoscaled, wake_timeout [wake_timeout_ns], named, run_of
+        http_source, split, is_autoscaled, wake_timeout [wake_timeout_ns], named, run_of, subsets
     }
     DiscoverySettings = pb::table_service::Discovery [unless default] { stack, hostname, domainname, is_ordered }
 }
@@ -90,6 +90,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
                 fails_startup_probe,
                 task,
                 exposed_port,
+                template,
             } = *row;
             let has_id = task != TaskId(0);
             let (slot, is_global) = match slot {
@@ -106,6 +107,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
                     fails_startup_probe,
                     has_id,
                     exposed_port,
+                    template,
                 ))
                 .or_insert_with(|| {
                     let group = pb::TableRows {
@@ -116,6 +118,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
                         spec_version,
                         fails_startup_probe,
                         exposed_port: exposed_port.into(),
+                        template,
                         ..pb::TableRows::default()
                     };
                     (group, 0, 0)
@@ -175,6 +178,7 @@ fn decode_rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)
                 fails_startup_probe,
                 task,
                 exposed_port,
+                template: group.template,
             },
         ));
     }

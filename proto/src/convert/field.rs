@@ -2,7 +2,8 @@
 
 use super::{Invalid, Problem};
 use rswarm_control::model::{
-    AddressBlock, Constraint, NamedEndpoint, PlacementPreference, SecretString, Subnet, Taint, Toleration,
+    AddressBlock, Constraint, NamedEndpoint, PlacementPreference, SecretString, Subnet, Taint, TaskSelector,
+    Toleration,
 };
 use rswarm_control::{
     ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId, Timestamp, WallTime,
@@ -69,7 +70,7 @@ macro_rules! texts {
     )+};
 }
 texts!(ClusterId, ContentId, NetworkId, NodeId, PayloadId, ServiceId, TaskId);
-texts!(NamedEndpoint);
+texts!(NamedEndpoint, TaskSelector);
 texts!(AddressBlock, Constraint, IpAddr, Ipv4Addr, PlacementPreference, Subnet, Taint, Toleration);
 
 /// Implements [`OnWire`] for types that are encoded as numbers, given a conversion function for each direction.

@@ -4,7 +4,8 @@
 use super::{Invalid, OnWire, decode_map, field, messages, nested, pair};
 use crate::v1 as pb;
 use rswarm_control::endpoints::{
-    Backend, EndpointTable, NamedEntry, NetworkTable, PublishedPort, Route, RoutedService, ServiceEntry,
+    Backend, EndpointTable, NamedEntry, NetworkTable, PortOverride, PublishedPort, Route, RoutedService,
+    Selection, ServiceEntry,
 };
 use rswarm_control::http::HttpSource;
 use rswarm_control::model::{LabelSettings, TrafficSplit};
@@ -16,17 +17,19 @@ messages! {
     // Services without a virtual IP are listed separately, and their zero address is ignored.
     ServiceEntry = pb::ServiceEntry {
         service, name, aliases, vip, client_affinity, backends, draining, allow_list [allow], stack, split, named,
-        unready, run_of
+        unready, run_of, subsets, selections
     }
+    Selection = pb::Selection { selector, addresses }
+    PortOverride = pb::PortOverride { address, port, target }
     NamedEntry = pb::NamedEntry { endpoint, vip }
     TrafficSplit = pb::TrafficSplit { spec_version, percent }
     PublishedPort = pb::TablePort {
         published_port [published], protocol, target, mode, service, service_name, proxy_protocol, client_affinity, vni,
-        backends, host_ip, split
+        backends, host_ip, split, overrides
     }
     RoutedService = pb::RoutedService {
         service, name, legacy_http_routes [http], labels, source, exposed_port, vni, backends, split, is_autoscaled,
-        wake_timeout [wake_timeout_ns]
+        wake_timeout [wake_timeout_ns], overrides
     }
     HttpSource = pb::HttpSource { routes, labels, settings, port, names_by_network [names] }
     LabelSettings = pb::LabelSettings {

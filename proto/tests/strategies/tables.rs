@@ -5,11 +5,11 @@ use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use rswarm_control::endpoints::{
     Backend, DirectoryPart, DiscoverySettings, EndpointTable, NamedEntry, NetworkTable, NodeEntry,
-    NodesDelta, PartDelta, PublishedPort, Route, RoutedService, SectionDelta, ServiceAccess, ServiceEntry,
-    TaskEntry, TrafficState,
+    NodesDelta, PartDelta, PortOverride, PublishedPort, Route, RoutedService, SectionDelta, Selection,
+    ServiceAccess, ServiceEntry, TaskEntry, TrafficState,
 };
 use rswarm_control::http::HttpSource;
-use rswarm_control::model::{NamedEndpoint, Slot, TrafficSplit};
+use rswarm_control::model::{NamedEndpoint, Slot, TaskSelector, TrafficSplit};
 
 choices! { TrafficState { Routed, Serving, Draining } }
 
@@ -29,25 +29,28 @@ structs! {
         })
     }
     Route { node, service, dns_names }
-    ServiceEntry { service, name, aliases, vip, client_affinity, backends, draining, allow_list, stack, split, named, unready, run_of }
+    ServiceEntry { service, name, aliases, vip, client_affinity, backends, draining, allow_list, stack, split, named, unready, run_of, subsets, selections }
+    Selection { selector, addresses }
+    PortOverride { address, port, target }
     NamedEntry { endpoint, vip }
     TrafficSplit { spec_version, percent }
     Backend { slot, node, address, spec_version }
     PublishedPort {
         published_port, protocol, target, mode, service, service_name, proxy_protocol, client_affinity, vni,
-        backends, host_ip, split
+        backends, host_ip, split, overrides
     }
-    RoutedService { service, name, legacy_http_routes, labels, source, exposed_port, vni, backends, split, is_autoscaled, wake_timeout }
+    RoutedService { service, name, legacy_http_routes, labels, source, exposed_port, vni, backends, split, is_autoscaled, wake_timeout, overrides }
     HttpSource { routes, labels, settings, port, names_by_network }
     NodesDelta { is_snapshot, upserted: pairs(4), removed }
     NodeEntry { id, addr, status, without_http, hostname }
-    ServiceAccess { name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow_list, legacy_http_routes, http_labels, http_source, split, is_autoscaled, wake_timeout, named, run_of }
+    ServiceAccess { name, aliases, vip, client_affinity, ports, bound_ports, fails_open, discovery, allow_list, legacy_http_routes, http_labels, http_source, split, is_autoscaled, wake_timeout, named, run_of, subsets }
     DiscoverySettings { stack, hostname, domainname, is_ordered }
-    TaskEntry { service, slot, node, traffic_state, spec_version, fails_startup_probe, task, exposed_port }
+    TaskEntry { service, slot, node, traffic_state, spec_version, fails_startup_probe, task, exposed_port, template }
 }
 
 samples! {
-    NamedEndpoint = written(&["web=80:8080,53/udp", "db=headless,unready", "a=none", "b=cname:b.test"]);
+    NamedEndpoint = written(&["web=80:8080,53/udp", "db=headless,unready", "a=none", "b=cname:b.test", "c=80,_http._tcp=80"]);
+    TaskSelector = written(&["all", "slot=0+2", "template=00000000ab;slot!=1"]);
     DirectoryPart = prop_oneof![Just(DirectoryPart::Published), wrapped(DirectoryPart::Network)];
     SectionDelta = fields!(SectionDelta {
         is_snapshot,
@@ -63,7 +66,7 @@ samples! {
     .prop_map(|mut update| {
         update.upserted_tasks.sort_by_key(|((vni, _), row)| {
             let is_global = matches!(row.slot, Slot::Node(_));
-            (row.service, *vni, row.traffic_state, is_global, row.spec_version, row.fails_startup_probe, row.task.0 != 0)
+            (row.service, *vni, row.traffic_state, is_global, row.spec_version, row.fails_startup_probe, row.task.0 != 0, row.exposed_port, row.template)
         });
         update.traffic_changes.sort_by_key(|((vni, _), standing)| (*vni, *standing));
         update.rows_gone.sort_by_key(|(vni, _)| *vni);

@@ -61,7 +61,10 @@ const FIELDS: &[(&str, CopyFieldFn)] = &[
     ("ports", take!(spec endpoint.ports)),
     ("allow", take!(spec endpoint.allow)),
     ("client-affinity", take!(spec endpoint.client_affinity)),
-    ("endpoints", take!(spec endpoint.named)),
+    ("endpoints", |from, into| {
+        into.endpoint.named.clone_from(&from.endpoint.named);
+        into.endpoint.subsets.clone_from(&from.endpoint.subsets);
+    }),
     ("http", take!(spec endpoint.http)),
     ("networks", |from, into| {
         let task = Arc::make_mut(&mut into.task);

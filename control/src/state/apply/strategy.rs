@@ -11,10 +11,16 @@ use std::collections::BTreeSet;
 impl Transaction {
     /// Completes the status of `new`, which replaces `old` and has a canary with these settings.
     pub(super) fn update_strategy(&self, old: &Service, new: &mut Service, config: Option<CanaryConfig>) {
+        let has_fallback = new.has_fallback();
+        let is_resumed = old.is_update_suspended() && !new.is_update_suspended();
         let Some(status) = &mut new.update_status else { return };
         let is_replaced = new.spec_version != old.spec_version;
-        if is_replaced && (config.is_some() || new.spec.ordering().is_some()) {
+        if is_replaced && (config.is_some() || new.spec.ordering().is_some() || has_fallback) {
             status.stable = Some(old.next_stable());
+        }
+        // The progress deadline starts again.
+        if is_resumed && status.state.is_moving() {
+            status.since = self.proposed_at;
         }
         let first_updated = |spec: &crate::model::ServiceSpec| spec.ordering().map(|it| it.update_from_slot);
         if let Some(config) = config.filter(|it| status.canary.is_none_or(|canary| canary.config != *it)) {

@@ -135,6 +135,7 @@ fn update(from: &mut Fields, key: &str, before: &UpdateConfig) -> UpdateConfig {
         progress_deadline: from.read_or_keep("ProgressDeadline", &before.progress_deadline, |from, key| {
             from.duration(key).unwrap_or_default()
         }),
+        paused: from.read_or_keep("Paused", &before.paused, Fields::boolean),
         on_delete: from.read_or_keep("OnDelete", &before.on_delete, Fields::boolean),
         healthy_time: from.read_or_keep("HealthyTime", &before.healthy_time, |from, key| {
             from.duration(key).unwrap_or_default()
@@ -149,6 +150,7 @@ fn parse_endpoint(from: &mut Fields, before: &EndpointSpec) -> EndpointSpec {
         allow: from.read_or_keep("AllowFrom", &before.allow, |from, key| from.parse_each(key, str::parse)),
         client_affinity: from.read_or_keep("ClientAffinity", &before.client_affinity, Fields::boolean),
         aliases: BTreeMap::new(),
+        subsets: before.subsets.clone(),
         named: from
             .read_or_keep("NamedEndpoints", &before.named, |from, key| from.parse_each(key, str::parse)),
         http: from.read_or_keep("Http", &before.http, |from, key| from.parse_each(key, str::parse)),

@@ -4,6 +4,7 @@ mod annotations;
 mod http_route;
 mod ingress;
 mod plan;
+mod pods;
 mod policy;
 mod routes;
 mod service;
@@ -11,6 +12,7 @@ mod service;
 mod tests;
 
 pub use plan::NetworkPlan;
+pub(crate) use pods::PodClass;
 pub use service::is_placeholder;
 pub(crate) use service::{protocol, selects, target_port};
 
@@ -55,10 +57,15 @@ pub fn translate<'a>(
     contents: &mut Vec<Content<'a>>,
     diagnostics: &mut Diagnostics,
 ) -> NetworkPlan {
+    let named = pods::NamedPods::new(context, diagnostics);
+    for workload in workloads.iter_mut() {
+        workload.pods = pods::classes(context, &named, workload.object);
+    }
     let backends = service::translate(context, workloads, diagnostics);
     let mut routes = routes::Routes { context, workloads, contents, diagnostics, backends };
     context.of_kind("Ingress").into_iter().for_each(|object| ingress::translate(&mut routes, object));
     context.of_kind("HTTPRoute").into_iter().for_each(|object| http_route::translate(&mut routes, object));
-    policy::translate(context, workloads, diagnostics);
+    policy::translate(context, &named, workloads, diagnostics);
+    workloads.iter_mut().for_each(pods::finish);
     NetworkPlan::new(context, workloads)
 }

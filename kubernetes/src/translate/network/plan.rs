@@ -76,10 +76,12 @@ impl NetworkPlan {
                 .iter()
                 .filter_map(|it| state.network_by_name(&qualify(&self.namespace, &it.network)));
             let networks: Vec<_> = networks.filter(|it| it.is_usable_by(&self.namespace)).collect();
-            service.spec.endpoint.allow.retain(|entry| {
-                let from = QualifiedName::resolve(&self.namespace, &entry.from).namespace;
-                joins || from == self.namespace || networks.iter().any(|it| it.is_usable_by(from))
-            });
+            for list in service.spec.endpoint.allow_lists_mut() {
+                list.retain(|entry| {
+                    let from = QualifiedName::resolve(&self.namespace, &entry.from).namespace;
+                    joins || from == self.namespace || networks.iter().any(|it| it.is_usable_by(from))
+                });
+            }
         }
         let mut requests =
             if is_needed && network.is_none() { create_cluster_network(state) } else { Vec::new() };

@@ -1,5 +1,6 @@
 //! The ingress rules of NetworkPolicies become allow lists.
 
+use super::pods::{self, NamedPods, PodClass};
 use super::service::{is_on_host, protocol, target_port};
 use super::{Context, Workload};
 use crate::diagnostic::Diagnostics;
@@ -7,63 +8,80 @@ use crate::json::Json;
 use crate::object::{Field, Object};
 use crate::selector;
 use crate::translate::service_name;
-use rswarm_control::model::{Allow, DEFAULT_NAMESPACE, Protocol};
+use rswarm_control::model::{Allow, DEFAULT_NAMESPACE, Protocol, TaskSelector};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// The label that every namespace has.
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
+/// A service or a pattern, and which of its tasks.
+type Client = (String, Option<TaskSelector>);
+
 pub(super) fn translate(
     context: &Context<'_>,
+    named: &NamedPods,
     workloads: &mut [Workload<'_>],
     diagnostics: &mut Diagnostics,
 ) {
-    for policy in context.of_kind("NetworkPolicy") {
+    let policies = context.of_kind("NetworkPolicy");
+    let objects = context.all().chain(context.foreign.iter().copied()).filter(|_| !policies.is_empty());
+    let candidates = Vec::from_iter(objects.map(|it| (it, pods::classes(context, named, it))));
+    for policy in policies {
         check_egress(policy, diagnostics);
         if !has_type(policy, "Ingress") {
             continue;
         }
         let rules = policy.at("spec.ingress").list();
-        let clients: Vec<_> = rules.iter().map(|rule| clients(context, rule, diagnostics)).collect();
+        let rules =
+            Vec::from_iter(rules.iter().map(|rule| (rule, clients(context, &candidates, rule, diagnostics))));
         let selector = policy.at("spec.podSelector");
-        for workload in
-            workloads.iter_mut().filter(|it| !it.template.is_null() && matches_pod(&selector, &it.template))
-        {
+        let is_selected = |class: &PodClass| matches_pod(&selector, &class.pod);
+        for workload in workloads.iter_mut().filter(|it| it.pods.iter().any(is_selected)) {
             let key = workload.object.key();
             if is_on_host(workload) {
                 diagnostics
                     .warn(&selector, format!("{key} uses the host network, where policies do not apply"));
                 continue;
             }
-            let endpoint = &mut workload.service.spec.endpoint;
-            if endpoint.has_clients() {
+            if workload.service.spec.endpoint.has_clients() {
                 diagnostics.warn(
                     &selector,
                     format!("the published ports and HTTP routes of {key} bypass this policy"),
                 );
             }
-            let mut allowed = BTreeSet::from_iter(std::mem::take(&mut endpoint.allow));
-            allowed.insert(Allow { from: Allow::NOBODY.to_owned(), port: None });
-            for (rule, clients) in rules.iter().zip(&clients) {
-                let ports = ports(rule, &workload.template);
-                let entries = clients
-                    .iter()
-                    .flat_map(|from| ports.iter().map(|port| Allow { from: from.clone(), port: *port }));
-                allowed.extend(entries.take(Allow::LIST_MAX));
-                if allowed.len() > Allow::LIST_MAX {
-                    let max = Allow::LIST_MAX - 1;
-                    let fix = "select whole namespaces, or omit the ports";
-                    diagnostics
-                        .error(rule, format!("{key} would allow over {max} pairs of client and port; {fix}"));
-                    // Errors do not stop a deletion, so the list must stay closed.
-                    allowed.retain(|entry| entry.from == Allow::NOBODY);
-                    break;
-                }
+            let selected = workload.pods.iter_mut().filter(|it| is_selected(it));
+            let excessive = Vec::from_iter(selected.filter_map(|class| allow(class, &rules).err()));
+            if let Some(rule) = excessive.first() {
+                let (max, fix) = (Allow::LIST_MAX - 1, "select whole namespaces, or omit the ports");
+                diagnostics
+                    .error(rule, format!("{key} would allow over {max} pairs of client and port; {fix}"));
             }
-            endpoint.allow = allowed.into_iter().collect();
         }
     }
+}
+
+/// Adds a policy's rules to the allow list of some pods. The error is the rule that makes it too long.
+fn allow<'a, 'b>(
+    class: &mut PodClass,
+    rules: &[(&'b Field<'a>, BTreeSet<Client>)],
+) -> Result<(), &'b Field<'a>> {
+    let nobody = Allow { from: Allow::NOBODY.to_owned(), port: None, tasks: None };
+    // Errors do not stop a deletion, so the list must stay closed after one.
+    let mut allowed = BTreeSet::from_iter(std::mem::replace(&mut class.rules.allow, vec![nobody.clone()]));
+    allowed.insert(nobody);
+    for (rule, clients) in rules {
+        let ports = ports(rule, &class.pod);
+        let entries = clients.iter().flat_map(|(from, tasks)| {
+            ports.iter().map(|port| Allow { from: from.clone(), port: *port, tasks: tasks.clone() })
+        });
+        allowed.extend(entries.take(Allow::LIST_MAX));
+        if allowed.len() > Allow::LIST_MAX {
+            return Err(rule);
+        }
+    }
+    class.rules.allow = allowed.into_iter().collect();
+    Ok(())
 }
 
 /// Whether a policy selects all pods and allows nothing.
@@ -103,14 +121,19 @@ fn matches_pod(selector: &Value, pod: &Value) -> bool {
 }
 
 /// The clients of a rule, as an allow list names them.
-fn clients(context: &Context<'_>, rule: &Field<'_>, diagnostics: &mut Diagnostics) -> BTreeSet<String> {
+fn clients(
+    context: &Context<'_>,
+    candidates: &[(&Object, Vec<PodClass>)],
+    rule: &Field<'_>,
+    diagnostics: &mut Diagnostics,
+) -> BTreeSet<Client> {
     for port in
         rule.at("ports").list().iter().filter(|port| port["port"].is_null() || protocol(port).is_none())
     {
         diagnostics.error(port, "allow lists need a TCP or UDP port; give one, or omit `ports` to allow all");
     }
     if is_everyone(&rule["from"]) {
-        return [Allow::EVERYONE.to_owned()].into();
+        return [(Allow::EVERYONE.to_owned(), None)].into();
     }
     let mut clients = BTreeSet::new();
     for peer in rule.at("from").list() {
@@ -121,7 +144,7 @@ fn clients(context: &Context<'_>, rule: &Field<'_>, diagnostics: &mut Diagnostic
                 "allow lists cannot express `ipBlock`; use `podSelector` or `namespaceSelector`",
             );
         } else if !scope.is_null() && selects_all(scope) && selects_all(pods) {
-            clients.insert(Allow::EVERYONE.to_owned());
+            clients.insert((Allow::EVERYONE.to_owned(), None));
         } else {
             let is_fixed = selects_all(pods) && scope["matchLabels"][NAME_LABEL].is_string();
             if !scope.is_null() && !is_fixed {
@@ -130,16 +153,16 @@ fn clients(context: &Context<'_>, rule: &Field<'_>, diagnostics: &mut Diagnostic
             }
             let namespaces = namespaces(context, scope);
             if selects_all(pods) {
-                clients
-                    .extend(namespaces.iter().map(|namespace| format!("{namespace}/{}", Allow::NAMESPACE)));
+                clients.extend(
+                    namespaces.iter().map(|namespace| (format!("{namespace}/{}", Allow::NAMESPACE), None)),
+                );
                 continue;
             }
-            let objects = context
-                .all()
-                .chain(context.foreign.iter().copied())
-                .filter(|it| namespaces.contains(it.namespace()));
-            let selected = objects.filter(|it| it.pod_template().is_some_and(|pod| matches_pod(pods, &pod)));
-            clients.extend(selected.map(|it| format!("{}/{}", it.namespace(), service_name(it.name()))));
+            for (object, classes) in candidates.iter().filter(|(it, _)| namespaces.contains(it.namespace())) {
+                let name = || format!("{}/{}", object.namespace(), service_name(object.name()));
+                let selected = pods::selectors(classes, |pod| matches_pod(pods, pod));
+                clients.extend(selected.into_iter().map(|tasks| (name(), tasks)));
+            }
         }
     }
     clients

@@ -1,7 +1,7 @@
 //! Adds HTTP routes to the workloads behind Services, and declares the secrets that routes need.
 
-use super::service::{Backends, only_backend, protocol};
-use super::{Content, Context, Workload};
+use super::service::{Backend, Backends, only_backend, protocol};
+use super::{Content, Context, PodClass, Workload};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::object::Field;
@@ -41,7 +41,9 @@ impl Routes<'_, '_> {
                 .diagnostics
                 .warn(backend, format!("the route is not served: Service {name} has no TCP port {port}"));
         };
-        let Some((index, target)) = only_backend(&port, selected, self.workloads, self.diagnostics) else {
+        let Some(Backend { workload: index, target, targets }) =
+            only_backend(&port, selected, self.workloads, self.diagnostics)
+        else {
             return self
                 .diagnostics
                 .warn(backend, format!("the route is not served until Service {name} selects a workload"));
@@ -61,9 +63,31 @@ impl Routes<'_, '_> {
         if let Err(error) = route.to_gateway_route() {
             return self.diagnostics.error(backend, error.to_string());
         }
-        let routes = &mut self.workloads[index].service.spec.endpoint.http;
+        let Workload { service, pods, .. } = &mut self.workloads[index];
+        let routes = &mut service.spec.endpoint.http;
+        // Gateways tell a workload's routes apart by their port.
+        let differs = |at: usize, by_ordinal: bool| {
+            let is_same = |(class, target): &(&PodClass, &u16)| class.rules.route_targets[at] == **target;
+            let all = Vec::from_iter(pods.iter().zip(&targets));
+            let mut templates = all.split_inclusive(|(class, _)| class.ordinal.is_none());
+            templates.any(|it| it.iter().any(|it| !is_same(it)) && (!by_ordinal || it.iter().any(is_same)))
+        };
+        let shared = Vec::from_iter((0..routes.len()).filter(|at| routes[*at].port == target));
+        if shared.iter().any(|at| differs(*at, true)) {
+            return self.diagnostics.error(backend, format!("another route leads to port {target} of other pods of this StatefulSet; give each pod a NodePort Service instead"));
+        } else if shared.iter().any(|at| differs(*at, false)) {
+            self.diagnostics.warn(
+                backend,
+                format!("until the rollout ends, all routes to port {target} lead to the same pods"),
+            );
+        }
         match routes.iter().position(|it| it.host_and_path() == route.host_and_path()) {
-            None if routes.len() < ROUTES_MAX => routes.push(route),
+            None if routes.len() < ROUTES_MAX => {
+                routes.push(route);
+                pods.iter_mut()
+                    .zip(targets)
+                    .for_each(|(class, target)| class.rules.route_targets.push(target));
+            }
             None => {
                 self.diagnostics.error(backend, format!("a workload can have at most {ROUTES_MAX} routes"))
             }

@@ -1,18 +1,19 @@
 //! A Service becomes a named endpoint of each workload that it selects, and published ports of one of them.
 
-use super::{Context, Workload};
+use super::{Context, PodClass, Workload};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::object::{Field, Object};
 use crate::selector;
+use crate::translate::labels::{POD_INDEX, POD_NAME};
 use crate::translate::service_name;
 use rswarm_control::admission::field_names;
 use rswarm_control::model::{
-    ContainerSpec, DeclaredService, EndpointKind, NamedEndpoint, PortMode, PortSpec, Protocol, ServiceSpec,
-    namespace_of,
+    ContainerSpec, DeclaredService, EndpointKind, InvalidEndpoint, NamedEndpoint, PortMode, PortSpec,
+    Protocol, ServiceSpec, namespace_of,
 };
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The label of a service without tasks, which only holds the name of a Service.
 const PLACEHOLDER_LABEL: &str = "rswarm.kubernetes.service";
@@ -65,46 +66,41 @@ pub(super) fn translate<'a>(
     diagnostics: &mut Diagnostics,
 ) -> Backends<'a> {
     let mut backends = Backends::new();
-    let (mut by_label, mut by_name) = (BTreeMap::<_, Vec<usize>>::new(), BTreeMap::new());
-    for (index, workload) in workloads.iter().enumerate() {
+    let (mut by_label, mut by_name) = (BTreeMap::<_, BTreeSet<usize>>::new(), BTreeMap::new());
+    for (index, workload) in workloads.iter_mut().enumerate() {
         by_name.insert(workload.service.spec.name.clone(), index);
-        let pod: &'a Value = workload.template.value;
-        for (key, value) in pod["metadata"]["labels"].entries() {
-            by_label.entry((key, value.text())).or_default().push(index);
+        for class in &mut workload.pods {
+            let host_ports = &workload.service.spec.endpoint.ports;
+            class.rules.port_targets =
+                host_ports.iter().map(|port| host_port_target(port, &class.pod)).collect();
+            for label in class.pod["metadata"]["labels"].string_map() {
+                by_label.entry(label).or_default().insert(index);
+            }
         }
     }
     for service in context.of_kind("Service") {
         check(context, service, diagnostics);
         let labeled =
-            service.0["spec"]["selector"].entries().filter_map(|(key, it)| by_label.get(&(key, it.text())));
-        let candidates = labeled.map(Vec::as_slice).min_by_key(|it| it.len()).unwrap_or_default();
-        let mut selected = select(service, candidates, workloads, diagnostics);
+            service.0["spec"]["selector"].string_map().into_iter().filter_map(|it| by_label.get(&it));
+        let candidates = Vec::from_iter(labeled.min_by_key(|it| it.len()).into_iter().flatten().copied());
+        let mut selected = select(service, &candidates, workloads, diagnostics);
         if selected.is_empty() {
             selected.push(workloads.len());
             workloads.push(placeholder(service));
         } else if matches!(service.at("spec.type").text(), "NodePort" | "LoadBalancer") {
             for port in service.at("spec.ports").list() {
-                if let Some((index, target)) = only_backend(&port, &selected, workloads, diagnostics) {
-                    publish(&port, target, &mut workloads[index].service.spec.endpoint.ports, diagnostics);
+                if let Some(backend) = only_backend(&port, &selected, workloads, diagnostics) {
+                    publish(&port, &backend, &mut workloads[backend.workload], diagnostics);
                 }
             }
         }
         let namesake = by_name.get(service.name()).filter(|it| !selected.contains(it));
         for &index in selected.iter().chain(namesake) {
-            let workload = &mut workloads[index];
-            let kind = if Some(&index) != namesake {
-                workload.service.spec.endpoint.client_affinity |=
-                    service.0["spec"]["sessionAffinity"] == "ClientIP";
-                endpoint_kind(service, workload, diagnostics)
-            } else if has_endpoints(workload) {
-                // The name belongs to the Service, and not to a workload that happens to have it too.
-                EndpointKind::Ports(BTreeMap::new())
-            } else {
-                continue;
-            };
-            match NamedEndpoint::new(service.name(), kind) {
-                Ok(endpoint) => workload.service.spec.endpoint.named.push(endpoint),
-                Err(error) => diagnostics.error(&service.at("spec"), error.to_string()),
+            let (workload, is_selected) = (&mut workloads[index], Some(&index) != namesake);
+            if (is_selected || has_endpoints(workload))
+                && let Err(error) = add_endpoint(service, workload, is_selected, diagnostics)
+            {
+                diagnostics.error(&service.at("spec"), error.to_string());
             }
         }
         backends.insert(service.name(), selected);
@@ -112,21 +108,81 @@ pub(super) fn translate<'a>(
     backends
 }
 
-/// The workload and container port for external clients. A published port or route belongs to one service.
+/// Where a port of a Service leads external clients.
+pub(super) struct Backend {
+    /// The index of the workload.
+    pub workload: usize,
+    /// The container port of its newest pods that have one.
+    pub target: u16,
+    /// The container port for each class of its pods; 0 if the port does not lead there.
+    pub targets: Vec<u16>,
+}
+
+/// The backend of a Service's port. A published port or route belongs to one service.
 pub(super) fn only_backend(
     port: &Field<'_>,
     selected: &[usize],
     workloads: &[Workload<'_>],
     diagnostics: &mut Diagnostics,
-) -> Option<(usize, u16)> {
-    let real = selected.iter().filter(|index| !workloads[**index].template.is_null());
-    let mut found = real.filter_map(|index| Some((*index, target_port(port, &workloads[*index].template)?)));
+) -> Option<Backend> {
+    let mut found = selected.iter().filter_map(|&workload| {
+        let target =
+            |class: &PodClass| target_port(port, &class.pod).filter(|_| selects(port.object, &class.pod));
+        let targets = Vec::from_iter(workloads[workload].pods.iter().map(|it| target(it).unwrap_or(0)));
+        Some(Backend { workload, target: *targets.iter().rfind(|it| **it != 0)?, targets })
+    });
     let first = found.next()?;
-    if found.any(|(index, _)| !is_idle(&workloads[index])) {
-        let key = workloads[first.0].object.key();
+    if found.any(|other| !is_idle(&workloads[other.workload])) {
+        let key = workloads[first.workload].object.key();
         diagnostics.warn(port, format!("several workloads match, but external clients reach only {key}"));
     }
     Some(first)
+}
+
+/// Whether a Service selects pods of a StatefulSet by their ordinals.
+pub(super) fn selects_ordinals(service: &Object) -> bool {
+    [POD_NAME, POD_INDEX].iter().any(|key| !service.0["spec"]["selector"][*key].is_null())
+}
+
+/// The container port behind a host port, which an earlier template may have had another of.
+fn host_port_target(port: &PortSpec, pod: &Value) -> u16 {
+    let is_same =
+        |it: &&Value| it["hostPort"].integer() == port.published && protocol(it) == Some(port.protocol);
+    let same = pod["spec"]["containers"][0]["ports"].items().iter().filter(is_same);
+    let targets = Vec::from_iter(same.filter_map(|it| it["containerPort"].integer::<u16>()));
+    targets.first().copied().filter(|_| !targets.contains(&port.target)).unwrap_or(port.target)
+}
+
+/// Gives a Service's name to a workload. If it is not selected, the name still belongs to the Service, and not to the
+/// workload that happens to have it too.
+fn add_endpoint(
+    service: &Object,
+    workload: &mut Workload<'_>,
+    is_selected: bool,
+    diagnostics: &mut Diagnostics,
+) -> Result<(), InvalidEndpoint> {
+    let unselected = NamedEndpoint::new(service.name(), EndpointKind::Ports(BTreeMap::new()))?;
+    let mut newest = None;
+    for class in &mut workload.pods {
+        if !is_selected {
+            class.rules.named.push(unselected.clone());
+        } else if selects(service, &class.pod) {
+            class.rules.named.push(endpoint(service, Some(&class.pod))?);
+            newest = Some(&class.pod);
+        }
+    }
+    let named = if is_selected { endpoint(service, newest)? } else { unselected };
+    let lacks = |port: &Field<'_>| newest.is_some_and(|pod| target_port(port, pod).is_none());
+    let missing = Vec::from_iter(service.at("spec.ports").list().into_iter().filter(lacks));
+    for port in missing.iter().filter(|_| named.ports().is_some() && !is_idle(workload)) {
+        let key = workload.object.key();
+        diagnostics
+            .warn(&port.at("targetPort"), format!("{key} has no such port, so it refuses these connections"));
+    }
+    let spec = &mut workload.service.spec.endpoint;
+    spec.client_affinity |= is_selected && service.0["spec"]["sessionAffinity"] == "ClientIP";
+    spec.named.push(named);
+    Ok(())
 }
 
 fn has_endpoints(workload: &Workload<'_>) -> bool {
@@ -144,7 +200,10 @@ fn select(
     diagnostics: &mut Diagnostics,
 ) -> Vec<usize> {
     let field = service.at("spec.selector");
-    let matching = candidates.iter().copied().filter(|index| selects(service, &workloads[*index].template));
+    let matching = candidates
+        .iter()
+        .copied()
+        .filter(|index| workloads[*index].pods.iter().any(|it| selects(service, &it.pod)));
     let (mut selected, skipped): (Vec<_>, Vec<_>) =
         matching.partition(|index| has_endpoints(&workloads[*index]));
     for index in &skipped {
@@ -157,7 +216,11 @@ fn select(
     if selected.is_empty() && skipped.is_empty() && service.0["spec"]["type"] != "ExternalName" {
         diagnostics.warn(&field, "it matches no pod template yet, so connections are refused");
     }
-    selected.sort_by_key(|index| is_idle(&workloads[*index]));
+    // A workload that matches only with an earlier template is about to leave.
+    let is_leaving = |workload: &Workload<'_>| {
+        !selects_ordinals(service) && workload.pods.last().is_some_and(|it| !selects(service, &it.pod))
+    };
+    selected.sort_by_key(|index| (is_idle(&workloads[*index]), is_leaving(&workloads[*index])));
     selected
 }
 
@@ -168,38 +231,54 @@ fn placeholder(object: &Object) -> Workload<'_> {
     spec.labels.insert(PLACEHOLDER_LABEL.to_owned(), object.name().to_owned());
     let service =
         DeclaredService { spec, fields: field_names().map(str::to_owned).collect(), networks: Vec::new() };
-    Workload { object, template: object.at("spec.template"), service, cron: None, autoscale: None }
+    Workload {
+        object,
+        template: object.at("spec.template"),
+        service,
+        cron: None,
+        autoscale: None,
+        pods: Vec::new(),
+    }
 }
 
-fn endpoint_kind(service: &Object, workload: &Workload<'_>, diagnostics: &mut Diagnostics) -> EndpointKind {
-    let spec = service.at("spec");
+/// The endpoint of a Service for one of its pods, or without any.
+fn endpoint(service: &Object, pod: Option<&Value>) -> Result<NamedEndpoint, InvalidEndpoint> {
+    let spec = &service.0["spec"];
     if spec["type"] == "ExternalName" {
-        return EndpointKind::Cname(spec["externalName"].text().trim_end_matches('.').to_owned());
+        let host = spec["externalName"].text().trim_end_matches('.').to_owned();
+        return NamedEndpoint::new(service.name(), EndpointKind::Cname(host));
     }
-    if spec["clusterIP"] == "None" {
+    let resolve =
+        |port: &Value| Some((port["port"].integer::<u16>()?, protocol(port)?, target_port(port, pod?)?));
+    let ports =
+        Vec::from_iter(spec["ports"].items().iter().filter_map(|it| Some((it["name"].text(), resolve(it)?))));
+    let is_headless = spec["clusterIP"] == "None";
+    let kind = if is_headless {
         let is_annotated =
             service.annotation("service.alpha.kubernetes.io/tolerate-unready-endpoints") == Some("true");
-        return EndpointKind::Headless {
+        EndpointKind::Headless {
             includes_unready: spec["publishNotReadyAddresses"].is_true() || is_annotated,
+        }
+    } else {
+        EndpointKind::Ports(
+            ports.iter().map(|&(_, (port, protocol, target))| ((port, protocol), target)).collect(),
+        )
+    };
+    let mut endpoint = NamedEndpoint::new(service.name(), kind)?;
+    for (name, (port, protocol, target)) in ports {
+        // Clients of a headless Service connect to the pods themselves.
+        let port = if is_headless { target } else { port };
+        endpoint = match name.len() {
+            0 if is_headless && port != 0 => endpoint.with_srv(&format!("_{protocol}"), port)?,
+            // With its underscore, a longer name is no DNS label.
+            1..63 if port != 0 => endpoint.with_srv(&format!("_{name}._{protocol}"), port)?,
+            _ => endpoint,
         };
     }
-    let map = |port: &Field<'_>| {
-        let target = target_port(port, &workload.template);
-        if target.is_none() && !is_idle(workload) {
-            let key = workload.object.key();
-            diagnostics.warn(
-                &port.at("targetPort"),
-                format!("{key} has no such port, so it refuses these connections"),
-            );
-        }
-        Some(((port["port"].integer()?, protocol(port)?), target?))
-    };
-    EndpointKind::Ports(
-        spec.at("ports").list().iter().filter(|_| !workload.template.is_null()).filter_map(map).collect(),
-    )
+    Ok(endpoint)
 }
 
-fn publish(port: &Field<'_>, target: u16, ports: &mut Vec<PortSpec>, diagnostics: &mut Diagnostics) {
+fn publish(port: &Field<'_>, backend: &Backend, workload: &mut Workload<'_>, diagnostics: &mut Diagnostics) {
     let Some(protocol) = protocol(port) else { return };
     let is_balancer = port.object.0["spec"]["type"] == "LoadBalancer";
     let own = port["port"].integer::<u16>().filter(|_| is_balancer);
@@ -210,10 +289,14 @@ fn publish(port: &Field<'_>, target: u16, ports: &mut Vec<PortSpec>, diagnostics
         );
     }
     let node_port = port["nodePort"].integer::<u16>().filter(|number| *number != 0);
+    if own.or(node_port).is_none() && selects_ordinals(port.object) {
+        return diagnostics.error(port, "a NodePort Service for single pods needs a `nodePort`");
+    }
+    let ports = &mut workload.service.spec.endpoint.ports;
     for published in [own.or(node_port), node_port.or(own)] {
         let spec = PortSpec {
             protocol,
-            target,
+            target: backend.target,
             published,
             mode: PortMode::Ingress,
             proxy_protocol: false,
@@ -221,6 +304,9 @@ fn publish(port: &Field<'_>, target: u16, ports: &mut Vec<PortSpec>, diagnostics
         };
         if !ports.contains(&spec) {
             ports.push(spec);
+            for (class, target) in workload.pods.iter_mut().zip(&backend.targets) {
+                class.rules.port_targets.push(*target);
+            }
         }
     }
 }

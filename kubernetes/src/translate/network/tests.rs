@@ -44,7 +44,10 @@ fn check(api_version: &str, kind: &str, body: &str, expected: &str) {
 fn services_become_named_endpoints_and_published_ports() {
     for (spec, expected) in [
         ("selector: {app: api}", "api: x=81:8080/tcp"),
-        ("selector: {app: api}, clusterIP: None, publishNotReadyAddresses: true", "api: x=headless,unready"),
+        (
+            "selector: {app: api}, clusterIP: None, publishNotReadyAddresses: true",
+            "api: x=headless,unready,_tcp=8080",
+        ),
         ("selector: {app: api}, type: NodePort", "api: None:8080"),
         ("selector: {app: api}, type: LoadBalancer", "api: Some(81):8080"),
         ("selector: {app: gone}", "x_service: x=none"),

@@ -6,13 +6,13 @@ use rswarm_control::Report;
 use rswarm_control::model::{Observed, Task};
 
 /// A cluster whose tasks start and stop at once.
-struct Running {
-    cluster: Cluster,
+pub(super) struct Running {
+    pub(super) cluster: Cluster,
     now: Timestamp,
 }
 
 impl Running {
-    fn new(yaml: &str) -> Self {
+    pub(super) fn new(yaml: &str) -> Self {
         let mut running = Self { cluster: Cluster::new(), now: NOW };
         running.apply(yaml);
         running
@@ -27,7 +27,7 @@ impl Running {
         ))
     }
 
-    fn apply(&mut self, yaml: &str) {
+    pub(super) fn apply(&mut self, yaml: &str) {
         self.cluster.write(api(yaml));
         self.pass(1);
     }
@@ -37,7 +37,7 @@ impl Running {
         state.apply(state.applied_index() + 1, &Proposal { changes, proposed_at: self.now }).unwrap();
     }
 
-    fn tick(&mut self) {
+    pub(super) fn tick(&mut self) {
         let mut heartbeats = Heartbeats::new(NOW);
         for node in self.cluster.state.nodes() {
             heartbeats.record_heartbeat(node.id, self.now);
@@ -45,7 +45,7 @@ impl Running {
         self.commit(rswarm_control::tick(&self.cluster.state, &heartbeats, self.now).changes);
     }
 
-    fn pass(&mut self, seconds: u64) {
+    pub(super) fn pass(&mut self, seconds: u64) {
         self.now.0 += seconds * 1000;
         for _ in 0..10 {
             self.tick();
@@ -56,7 +56,7 @@ impl Running {
     }
 
     /// The live tasks that have a node, oldest first.
-    fn live(&self) -> Vec<Arc<Task>> {
+    pub(super) fn live(&self) -> Vec<Arc<Task>> {
         let mut tasks = Vec::from_iter(
             self.cluster.state.tasks().filter(|it| it.is_live() && it.node.is_some()).cloned(),
         );
@@ -64,11 +64,15 @@ impl Running {
         tasks
     }
 
-    fn report(&mut self, task: &Task, observed: Observed) {
+    pub(super) fn report(&mut self, task: &Task, observed: Observed) {
+        self.commit(vec![Change::Report(self.report_of(task, observed))]);
+    }
+
+    fn report_of(&self, task: &Task, observed: Observed) -> Report {
         let (message, error, exit_code, pid, ready, exposed_port, closed_ports, containers, reason) =
             Default::default();
         let (task, node, health) = (task.id, task.node.unwrap(), task.status.health);
-        self.commit(vec![Change::Report(Report {
+        Report {
             task,
             node,
             observed,
@@ -82,7 +86,7 @@ impl Running {
             closed_ports,
             containers,
             reason,
-        })]);
+        }
     }
 
     /// Ends the oldest task, and waits out the restart delay.
@@ -212,4 +216,51 @@ fn an_old_deployment_runs_once_its_selector_is_in_the_right_place() {
     let misplaced = old(&format!("{selector}{PLAIN}")).replacen(selector, "", 1);
     Cluster::new().assert_rejects(&Caller::root(), stack(&misplaced), "belongs at `spec.selector`");
     assert_eq!(Running::new(&old(PLAIN)).live().len(), 2);
+}
+
+#[test]
+fn a_pod_whose_image_cannot_be_pulled_appears_beside_the_old_ones() {
+    let mut running = Running::new(&deployment("web", PLAIN));
+    running.cluster.write(api(&deployment("web", &PLAIN.replace("image: app", "image: typo"))));
+    let reasons = |running: &Running| {
+        let reason = |pod: &Object| {
+            pod.0["status"]["containerStatuses"][0]["state"]["waiting"]["reason"].text().to_owned()
+        };
+        let mut all = Vec::from_iter(running.list("Pod").iter().map(reason));
+        all.sort();
+        all
+    };
+    for (starting, failed) in
+        [("ContainerCreating", "ErrImagePull"), ("ImagePullBackOff", "ImagePullBackOff")]
+    {
+        running.now.0 += 10_000;
+        running.tick();
+        assert_eq!(reasons(&running), ["", "", starting]);
+        let mut report = running.report_of(&running.live()[2], Observed::Rejected);
+        (report.error, report.reason) =
+            ("no such image".into(), Some(rswarm_control::model::TaskReason::PullFailed));
+        running.commit(vec![Change::Report(report)]);
+        running.tick();
+        assert_eq!(reasons(&running), ["", "", failed]);
+    }
+    running.apply(&deployment("web", PLAIN));
+    assert_eq!(reasons(&running), ["", ""]);
+}
+
+#[test]
+fn a_paused_deployment_rolls_out_when_it_is_resumed() {
+    let new = deployment("web", &PLAIN.replace("image: app", "image: new"));
+    let paused = new.replace("replicas: 2", "replicas: 3, paused: true");
+    Cluster::new().assert_rejects(&Caller::root(), api(&paused), "cannot be paused");
+    let mut running = Running::new(&deployment("web", PLAIN));
+    let images = |running: &Running| {
+        Vec::from_iter(running.live().iter().map(|it| it.spec.containers[0].image.clone()))
+    };
+    running.apply(&paused);
+    running.pass(1000);
+    running.delete_pod(&running.live()[0]);
+    assert_eq!(images(&running), ["app"; 3]);
+    assert_eq!(running.list("Deployment")[0].0["status"]["conditions"][1]["reason"], "DeploymentPaused");
+    running.apply(&new);
+    assert_eq!(images(&running), ["new"; 2]);
 }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use hickory_proto::rr::Name;
 
-use super::{NameEntry, NetworkNames, Owner, key, split_namespace};
+use super::{NameEntry, NetworkNames, Owner, key, split_namespace, srv};
 use crate::table::{NamedEndpoint, NetworkId, Service, Table};
 
 /// A network, namespace, stack and name. A lookup combines the endpoints that have all four in common.
@@ -14,7 +14,7 @@ type SharedName<'a> = (NetworkId, &'a str, &'a str, &'a str);
 pub(super) fn served_names(table: &Table) -> HashSet<SharedName<'_>> {
     let mut names = HashSet::new();
     for service in &table.services {
-        let served = service.named.iter().filter(|(_, endpoint)| is_served(service, endpoint));
+        let served = service.named.iter().filter(|(name, endpoint)| is_served(service, name, endpoint));
         names.extend(served.map(|(name, _)| shared_name(service, name)));
     }
     names
@@ -26,21 +26,32 @@ impl NetworkNames {
         service: &Service,
         owner: &Owner,
         served: &HashSet<SharedName<'_>>,
+        hostnames: &srv::Hostnames<'_>,
     ) {
         for (name, endpoint) in &service.named {
             let (addresses, cname) = match endpoint {
                 NamedEndpoint::Mapped(vip, _) => {
                     self.names.insert(*vip, name.clone());
                     self.namespaces.insert(*vip, owner.namespace.clone());
-                    if !is_served(service, endpoint) && served.contains(&shared_name(service, name)) {
+                    if !is_served(service, name, endpoint) && served.contains(&shared_name(service, name)) {
                         continue;
                     }
                     (vec![*vip], None)
                 }
-                NamedEndpoint::Headless { unready } => ([&service.backends[..], unready].concat(), None),
+                NamedEndpoint::Headless { unready } => {
+                    let tasks = service.backends.iter().chain(unready).copied();
+                    (tasks.filter(|task| service.is_member(name, *task)).collect(), None)
+                }
                 NamedEndpoint::Cname(host) => (Vec::new(), Name::from_ascii(format!("{host}.")).ok()),
             };
-            let entry = NameEntry { owner: owner.clone(), is_task_name: false, addresses, cname };
+            let srv = match endpoint {
+                NamedEndpoint::Mapped(_, ports) => Some(srv::of_virtual_ip(service, name, ports).into()),
+                NamedEndpoint::Headless { .. } => {
+                    Some(self.add_srv_targets(service, owner, name, &addresses, hostnames).into())
+                }
+                NamedEndpoint::Cname(_) => None,
+            };
+            let entry = NameEntry { owner: owner.clone(), is_task_name: false, addresses, cname, srv };
             for name in [name, &format!("{name}.{}", owner.namespace)] {
                 self.addresses.entry(key(name)).or_default().push(entry.clone());
             }
@@ -48,8 +59,11 @@ impl NetworkNames {
     }
 }
 
-fn is_served(service: &Service, endpoint: &NamedEndpoint) -> bool {
-    !matches!(endpoint, NamedEndpoint::Mapped(_, ports) if ports.is_empty() || service.backends.is_empty())
+fn is_served(service: &Service, name: &str, endpoint: &NamedEndpoint) -> bool {
+    let NamedEndpoint::Mapped(_, ports) = endpoint else { return true };
+    service.backends.iter().any(|task| {
+        service.subset_of(*task).map_or(Some(ports), |it| it.named.get(name)).is_some_and(|it| !it.is_empty())
+    })
 }
 
 fn shared_name<'a>(service: &'a Service, name: &'a str) -> SharedName<'a> {

@@ -125,3 +125,41 @@ fn a_port_map_accepts_only_its_ports_and_allow_lists_name_container_ports() {
         purge(machines).await;
     });
 }
+
+#[test]
+fn subsets_have_their_own_ports_membership_and_access() {
+    use rswarm_netoverlay::table::Subset;
+    on_a_host(|_| async {
+        let (mut table, vip) = (table(2), Ipv4Addr::new(10, 50, 0, 101));
+        let map = |target| [((Protocol::Tcp, 8000), target)].into();
+        table.endpoints.iter_mut().for_each(|endpoint| endpoint.service = Some("web".into()));
+        let (machines, containers) = cluster_by(&table, 2).await;
+        serve_numbers(&containers);
+        let only = |client: &str| Access::Only(vec![AllowRule { service: client.into(), port: None }]);
+        // The client is task 0. Only port 80 is open, and the result counts the responses and those from task 1.
+        for (own, subset, target, access, expected) in [
+            (80, 1, Some(81), Access::Open, (10, 0)),
+            (81, 1, Some(80), Access::Open, (10, 10)),
+            (80, 0, None, Access::Open, (20, 20)),
+            (80, 1, Some(80), only("other"), (10, 0)),
+            (80, 0, Some(80), only("other"), (10, 10)),
+            (80, 1, Some(80), only("web.first"), (20, 10)),
+            (80, 1, Some(80), only("web.second"), (10, 0)),
+        ] {
+            table.generation += 1;
+            let service = &mut table.services[0];
+            service.named.insert("web".into(), NamedEndpoint::Mapped(vip, map(own)));
+            service.task_groups =
+                [("web.first".into(), [task(0)].into()), ("web.second".into(), [task(1)].into())].into();
+            let named = target.map(|it| ("web".to_owned(), map(it))).into_iter().collect();
+            service.subsets =
+                vec![Subset { tasks: [task(subset)].into(), access, named, ..Subset::default() }];
+            apply_everywhere(&machines, &table).await;
+            let calls =
+                (0..20).filter_map(|_| count_canary(&containers[0], Protocol::Tcp, (vip, 8000), 1).ok());
+            let found = calls.fold((0, 0), |(all, second), it| (all + 1, second + it));
+            assert_eq!(found, expected, "{:?}", table.services[0].subsets);
+        }
+        purge(machines).await;
+    });
+}

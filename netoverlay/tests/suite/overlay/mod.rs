@@ -120,6 +120,7 @@ fn table(nodes: u8) -> Table {
             service: "web".into(),
             network: net(),
             target_port: 80,
+            target_overrides: Default::default(),
             proxy_protocol: false,
             client_affinity: false,
             split: None,

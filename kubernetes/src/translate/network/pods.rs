@@ -1,0 +1,208 @@
+//! Divides a workload's pods into the classes that selectors can tell apart: by the template that they run, and by
+//! their ordinal if a selector names it. Services and policies are evaluated for each class, and classes that differ
+//! from the rest of the workload become [subsets](TaskSubset) of its service.
+
+use super::{Context, Workload};
+use crate::diagnostic::Diagnostics;
+use crate::json::Json;
+use crate::object::{Field, Object};
+use crate::translate::labels::{self, JOB_NAME, LEGACY_JOB_NAME, OPAQUE, POD_INDEX, POD_NAME};
+use crate::translate::{service_name, template_hash};
+use rswarm_control::model::{SlotSelector, TaskSelector, TaskSubset, qualify};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The most pods that one expression of a selector can name.
+const VALUES_MAX: usize = 64;
+
+/// Pods with the same labels and ports. A workload's classes are ordered by template, with the current one last, and
+/// each template ends with the class of the remaining ordinals.
+pub(crate) struct PodClass {
+    template: u64,
+    pub(super) ordinal: Option<u32>,
+    /// The labels and the container ports, in the form of a pod.
+    pub(super) pod: Value,
+    /// How the pods are reached.
+    pub(super) rules: TaskSubset,
+}
+
+/// The pod names and ordinals in a namespace's selectors.
+#[derive(Default)]
+pub(super) struct NamedPods {
+    by_workload: BTreeMap<String, BTreeSet<u32>>,
+    ordinals: BTreeSet<u32>,
+}
+
+impl NamedPods {
+    /// Reads the selectors of Services and policies, and rejects those that cannot be enforced.
+    pub(super) fn new(context: &Context<'_>, diagnostics: &mut Diagnostics) -> Self {
+        let mut named = Self::default();
+        let mut labels =
+            Vec::from_iter(context.of_kind("Service").into_iter().map(|it| it.at("spec.selector")));
+        for policy in context.of_kind("NetworkPolicy") {
+            let peers = policy.at("spec.ingress").list().into_iter().flat_map(|rule| rule.at("from").list());
+            for selector in peers.map(|peer| peer.at("podSelector")).chain([policy.at("spec.podSelector")]) {
+                labels.push(selector.at("matchLabels"));
+                for expression in selector.at("matchExpressions").list() {
+                    named.add(
+                        context,
+                        &expression,
+                        expression["key"].text(),
+                        expression["values"].items(),
+                        diagnostics,
+                    );
+                }
+            }
+        }
+        for (key, field) in labels.iter().flat_map(|it| it.map()) {
+            named.add(context, &field, key, std::slice::from_ref(field.value), diagnostics);
+        }
+        named
+    }
+
+    fn add(
+        &mut self,
+        context: &Context<'_>,
+        field: &Field<'_>,
+        key: &str,
+        values: &[Value],
+        diagnostics: &mut Diagnostics,
+    ) {
+        let texts = || values.iter().map(Json::text);
+        match key {
+            POD_NAME | POD_INDEX if values.len() > VALUES_MAX => {
+                diagnostics.error(field, format!("at most {VALUES_MAX} pods can be named; use a label of their template"))
+            }
+            POD_INDEX => self.ordinals.extend(texts().filter_map(|it| it.parse::<u32>().ok())),
+            POD_NAME => {
+                for (workload, ordinal) in texts().filter_map(|it| it.rsplit_once('-')) {
+                    self.by_workload.entry(workload.to_owned()).or_default().extend(ordinal.parse::<u32>());
+                }
+            }
+            JOB_NAME | LEGACY_JOB_NAME if texts().any(|name| is_cron_run(context, name)) => {
+                diagnostics.error(field, "a single run of a CronJob cannot be selected; use a label of its pod template")
+            }
+            _ if OPAQUE.contains(&key) && !values.is_empty() => {
+                diagnostics.error(field, format!("pods cannot be selected by the value of `{key}`; use `{JOB_NAME}` or a label of their template"))
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The classes of an object's pods; empty if it is not a workload.
+pub(super) fn classes(context: &Context<'_>, named: &NamedPods, object: &Object) -> Vec<PodClass> {
+    let Some(current) = object.pod_template() else { return Vec::new() };
+    let (kind, name, hash) = (object.kind(), object.name(), template_hash(&current));
+    let earlier = earlier_templates(context, object, &hash);
+    let own = named.by_workload.get(name).into_iter().flatten();
+    let ordinals = BTreeSet::from_iter(own.chain(&named.ordinals).filter(|_| kind == "StatefulSet").copied());
+    let mut classes = Vec::new();
+    for (hash, template) in earlier.iter().map(|(hash, it)| (hash, it)).chain([(&hash, current.value)]) {
+        let containers =
+            ["containers", "initContainers"].into_iter().flat_map(|key| template["spec"][key].items());
+        let ports = Vec::from_iter(containers.flat_map(|it| it["ports"].items()));
+        for ordinal in ordinals.iter().copied().map(Some).chain([None]) {
+            let labels = labels::for_selectors(kind, name, template, hash, ordinal);
+            classes.push(PodClass {
+                template: u64::from_str_radix(hash, 16).unwrap_or_default(),
+                ordinal,
+                pod: json!({"metadata": {"labels": labels}, "spec": {"containers": [{"ports": ports}]}}),
+                rules: TaskSubset::default(),
+            });
+        }
+    }
+    classes
+}
+
+/// The task selectors for the classes that match; a single `None` if all do.
+pub(super) fn selectors(classes: &[PodClass], matches: impl Fn(&Value) -> bool) -> Vec<Option<TaskSelector>> {
+    let slots = |classes: &[PodClass]| {
+        let includes_rest = matches(&classes.last()?.pod);
+        let exceptions =
+            classes.iter().filter(|it| it.ordinal.is_some() && matches(&it.pod) != includes_rest);
+        let exceptions = BTreeSet::from_iter(exceptions.filter_map(|it| it.ordinal));
+        match (includes_rest, exceptions.is_empty()) {
+            (true, true) => Some(SlotSelector::All),
+            (true, false) => Some(SlotSelector::NotIn(exceptions)),
+            (false, true) => None,
+            (false, false) => Some(SlotSelector::In(exceptions)),
+        }
+    };
+    let found = Vec::from_iter(by_template(classes).map(|it| (it[0].template, slots(it))));
+    let is_uniform = found.windows(2).all(|pair| pair[0].1 == pair[1].1);
+    let selector = |(template, slots): (u64, Option<SlotSelector>)| {
+        let selector = TaskSelector { template: Some(template).filter(|_| !is_uniform), slots: slots? };
+        Some(Some(selector).filter(|it| *it != TaskSelector::default()))
+    };
+    found.into_iter().take(if is_uniform { 1 } else { usize::MAX }).filter_map(selector).collect()
+}
+
+/// Gives a workload's service the allow list of its current template, and subsets for the pods that differ.
+pub(super) fn finish(workload: &mut Workload<'_>) {
+    let (classes, endpoint) = (std::mem::take(&mut workload.pods), &mut workload.service.spec.endpoint);
+    let templates = Vec::from_iter(by_template(&classes));
+    let Some((current, earlier)) = templates.split_last() else { return };
+    endpoint.allow = rest_of(current).allow.clone();
+    let is_like_current =
+        |classes: &[PodClass]| classes.iter().zip(*current).all(|(a, b)| a.rules == b.rules);
+    for classes in earlier.iter().filter(|it| !is_like_current(it)) {
+        endpoint.subsets.extend(subsets(classes, Some(classes[0].template)));
+    }
+    endpoint.subsets.extend(subsets(current, None));
+    let implied = TaskSubset {
+        tasks: TaskSelector::default(),
+        allow: endpoint.allow.clone(),
+        named: endpoint.named.clone(),
+        port_targets: endpoint.ports.iter().map(|it| it.target).collect(),
+        route_targets: endpoint.http.iter().map(|it| it.port).collect(),
+    };
+    endpoint.subsets.pop_if(|last| *last == implied);
+}
+
+fn by_template(classes: &[PodClass]) -> impl Iterator<Item = &[PodClass]> {
+    classes.split_inclusive(|it| it.ordinal.is_none())
+}
+
+fn rest_of(template: &[PodClass]) -> &TaskSubset {
+    &template[template.len() - 1].rules
+}
+
+/// The subsets of one template's pods: ordinals with the same rules together, then the rest.
+fn subsets(classes: &[PodClass], template: Option<u64>) -> Vec<TaskSubset> {
+    let mut groups: Vec<(&TaskSubset, BTreeSet<u32>)> = Vec::new();
+    for class in classes.iter().filter(|it| it.rules != *rest_of(classes)) {
+        match groups.iter_mut().find(|(rules, _)| **rules == class.rules) {
+            Some((_, ordinals)) => ordinals.extend(class.ordinal),
+            None => groups.push((&class.rules, class.ordinal.into_iter().collect())),
+        }
+    }
+    let groups = groups.into_iter().map(|(rules, ordinals)| (rules, SlotSelector::In(ordinals)));
+    let all = groups.chain([(rest_of(classes), SlotSelector::All)]);
+    all.map(|(rules, slots)| TaskSubset { tasks: TaskSelector { template, slots }, ..rules.clone() })
+        .collect()
+}
+
+/// The other templates that a workload's pods run or can be replaced from, with their hashes.
+fn earlier_templates(context: &Context<'_>, object: &Object, current: &str) -> Vec<(String, Value)> {
+    let state = context.state;
+    let service = state.service_by_name(&qualify(object.namespace(), &service_name(object.name())));
+    let manifest = state.manifest(object.namespace(), object.kind(), object.name());
+    let Some((service, manifest)) =
+        service.zip(manifest).filter(|_| !["Pod", "Job"].contains(&object.kind()))
+    else {
+        return Vec::new();
+    };
+    let in_use = state.templates_in_use(service);
+    let earlier = manifest.revisions.iter().filter(|it| it.hash != current && in_use.contains(&it.hash));
+    earlier.filter_map(|it| Some((it.hash.clone(), it.json.parse().ok()?))).collect()
+}
+
+/// Whether a Job's name is that of a CronJob with a timestamp.
+fn is_cron_run(context: &Context<'_>, name: &str) -> bool {
+    let is_run_of = |job: &&Object| {
+        let suffix = name.strip_prefix(&service_name(job.name())).and_then(|it| it.strip_prefix('-'));
+        suffix.is_some_and(|it| it.len() >= 8 && it.chars().all(|c| c.is_ascii_digit() || c == '-'))
+    };
+    context.get("Job", name).is_none() && context.of_kind("CronJob").iter().any(is_run_of)
+}

@@ -1,0 +1,186 @@
+//! The SRV records of named endpoints, as in the Kubernetes DNS specification. `_http._tcp.web` has those of one port,
+//! and `web` those of all. The target is the virtual IP's name, or each task of a headless endpoint.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    net::Ipv4Addr,
+};
+
+use hickory_proto::{
+    op::ResponseCode,
+    rr::{Name, RData, Record, rdata::SRV},
+};
+
+use super::{NameTable, NetworkNames, Owner, TTL, key, split_namespace};
+use crate::table::{NetworkId, PortMap, Service, SrvPorts, Table};
+
+/// The most records in a response. More do not fit in a message.
+const RECORDS_MAX: usize = 512;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct SrvRecord {
+    /// `_http._tcp`, `_tcp` or nothing.
+    label: String,
+    port: u16,
+    target: String,
+}
+
+/// The DNS names of each task.
+pub(super) type Hostnames<'a> = HashMap<(NetworkId, Ipv4Addr), &'a [String]>;
+
+pub(super) fn hostnames(table: &Table) -> Hostnames<'_> {
+    let is_needed = table.services.iter().any(|service| !service.named.is_empty());
+    let endpoints = table.endpoints.iter().filter(|_| is_needed);
+    endpoints.map(|it| ((it.network, it.address), &it.names[..])).collect()
+}
+
+pub(super) fn of_virtual_ip(service: &Service, name: &str, ports: &PortMap) -> Vec<SrvRecord> {
+    let target = format!("{name}.{}.svc.cluster.local.", split_namespace(&service.name).0);
+    let named = service.srv.get(name).into_iter().flatten().map(|(label, port)| (label.clone(), *port));
+    let all = named.chain(ports.keys().map(|(_, port)| (String::new(), *port)));
+    all.map(|(label, port)| SrvRecord { label, port, target: target.clone() }).collect()
+}
+
+impl NetworkNames {
+    /// Returns the records of a headless endpoint. A task without a hostname in it is named after its address.
+    pub(super) fn add_srv_targets(
+        &mut self,
+        service: &Service,
+        owner: &Owner,
+        name: &str,
+        tasks: &[Ipv4Addr],
+        hostnames: &Hostnames<'_>,
+    ) -> Vec<SrvRecord> {
+        let short = format!(".{name}.{}", owner.namespace);
+        let (full, mut records) = (format!("{short}.svc.cluster.local"), Vec::new());
+        // Peers are often discovered through an endpoint that declares no port.
+        let no_ports = SrvPorts::from([(String::new(), 0)]);
+        for &task in tasks {
+            let names = hostnames.get(&(service.network, task)).copied().unwrap_or_default();
+            let own = names.iter().find_map(|it| it.strip_suffix(&short).or_else(|| it.strip_suffix(&full)));
+            let host = own.map_or_else(|| task.to_string().replace('.', "-"), str::to_owned);
+            for domain in [format!(".{name}"), short.clone()] {
+                self.add(&format!("{host}{domain}"), owner, true, &[task]);
+            }
+            let ports = service.subset_of(task).map_or(&service.srv, |it| &it.srv).get(name);
+            for (label, port) in ports.filter(|it| !it.is_empty()).unwrap_or(&no_ports) {
+                records.push(SrvRecord {
+                    label: label.clone(),
+                    port: *port,
+                    target: format!("{host}{full}."),
+                });
+            }
+        }
+        records
+    }
+}
+
+impl NameTable {
+    /// The response to an SRV query; `None` if it is not about a named endpoint.
+    pub(super) fn resolve_srv(
+        &self,
+        networks: &[(NetworkId, Ipv4Addr)],
+        query: &Name,
+        rotation: usize,
+    ) -> Option<(ResponseCode, Vec<Record>)> {
+        let text = key(&query.to_utf8());
+        let (label, name) = match text.splitn(3, '.').collect::<Vec<_>>()[..] {
+            [port, protocol @ ("_tcp" | "_udp"), name] if port.starts_with('_') => {
+                (Some(format!("{port}.{protocol}")), name)
+            }
+            _ => (None, text.as_str()),
+        };
+        let lists = self.search(networks, name, |networks, namespace, name| {
+            // A task is on several networks, so only the first with this name counts.
+            networks.iter().filter_map(|(id, _)| self.nets.get(id)).find_map(|net| {
+                let lists = Vec::from_iter(net.entries(namespace, name).filter_map(|it| it.srv.clone()));
+                Some(lists).filter(|it| !it.is_empty())
+            })
+        })?;
+        let all = lists.iter().flat_map(|it| it.iter());
+        let matching = all.filter(|it| label.as_ref().is_none_or(|label| *label == it.label));
+        let mut found = Vec::from_iter(BTreeSet::from_iter(matching.map(|it| (it.target.as_str(), it.port))));
+        let code =
+            if found.is_empty() && label.is_some() { ResponseCode::NXDomain } else { ResponseCode::NoError };
+        let by = rotation.checked_rem(found.len()).unwrap_or(0);
+        found.rotate_left(by);
+        let record = |(target, port): (&str, u16)| {
+            let data = RData::SRV(SRV::new(0, 100, port, Name::from_ascii(target).ok()?));
+            Some(Record::from_rdata(query.clone(), TTL, data))
+        };
+        Some((code, found.into_iter().take(RECORDS_MAX).filter_map(record).collect()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_proto::{
+        op::{Message, Query},
+        rr::RecordType,
+    };
+
+    use super::super::{Resolution, Transport};
+    use super::*;
+    use crate::table::{Endpoint, NamedEndpoint, Network, NodeId, Protocol, Subset};
+
+    #[test]
+    fn srv_records_name_the_virtual_ip_or_each_task() {
+        let (net, at) = (NetworkId::LOCAL, |last| Ipv4Addr::new(10, 0, 0, last));
+        let srv =
+            |name: &str, label: &str, port| (name.to_owned(), SrvPorts::from([(label.to_owned(), port)]));
+        let headless = |name: &str| (name.to_owned(), NamedEndpoint::Headless { unready: Vec::new() });
+        let mapped = NamedEndpoint::Mapped(at(20), [((Protocol::Tcp, 80), 8080)].into());
+        let subset = Subset {
+            tasks: [at(3)].into(),
+            named: [("peers".to_owned(), PortMap::new())].into(),
+            srv: [srv("peers", "_raft._tcp", 7001)].into(),
+            ..Subset::default()
+        };
+        let names = NameTable::new(&Table {
+            networks: vec![Network { name: "shop/default".into(), ..Network::new(net, at(0), 24) }],
+            endpoints: vec![Endpoint {
+                names: vec!["db-0.peers".into(), "db-0.peers.shop".into()],
+                service: Some("shop/db".into()),
+                ..Endpoint::new(net, at(2), NodeId::new("a"))
+            }],
+            services: vec![Service {
+                backends: vec![at(2), at(3)],
+                named: [("db".to_owned(), mapped), headless("peers"), headless("first")].into(),
+                srv: [srv("db", "_http._tcp", 80), srv("peers", "_raft._tcp", 7000)].into(),
+                subsets: vec![subset],
+                ..Service::new(net, "shop/db", at(10))
+            }],
+            ..Table::default()
+        });
+        let resolve = |name: &str, kind| {
+            let mut query = Message::query();
+            query.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
+            match names.resolve(&[(net, at(9))], &query.to_vec().unwrap(), Transport::Udp, 0) {
+                Resolution::Reply(reply) => match Message::from_vec(&reply).unwrap() {
+                    reply if reply.answers.is_empty() => format!("{:?}", reply.metadata.response_code),
+                    reply => Vec::from_iter(reply.answers.iter().map(|it| it.data.to_string())).join(", "),
+                },
+                other => format!("{other:?}"),
+            }
+        };
+        let peers = "0 100 7001 10-0-0-3.peers.shop.svc.cluster.local., 0 100 7000 db-0.peers.shop.svc.cluster.local.";
+        for (name, expected) in [
+            ("_http._tcp.db.shop.svc.cluster.local", "0 100 80 db.shop.svc.cluster.local."),
+            ("db", "0 100 80 db.shop.svc.cluster.local."),
+            ("_raft._tcp.peers.shop.svc.cluster.local", peers),
+            ("_RAFT._tcp.peers", peers),
+            ("peers.shop.svc", peers),
+            ("first", "0 100 0 10-0-0-2.first.shop.svc.cluster.local."),
+            ("_http._udp.db", "NXDomain"),
+            ("_sip._tcp.example.com", "Forward"),
+            ("_http._tcp.db.other.svc.cluster.local", "Forward"),
+        ] {
+            assert_eq!(resolve(name, RecordType::SRV), expected, "{name}");
+        }
+        for (name, expected) in
+            [("10-0-0-3.peers", "10.0.0.3"), ("db-0.peers", "10.0.0.2"), ("first", "10.0.0.2")]
+        {
+            assert_eq!(resolve(&format!("{name}.shop.svc.cluster.local"), RecordType::A), expected, "{name}");
+        }
+    }
+}
