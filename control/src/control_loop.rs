@@ -260,7 +260,9 @@ mod tests {
             let mut testbed = Testbed::new();
             let lost = testbed.node("w1", 64 << 10);
             let web = testbed.service(spec("web", 3_000));
-            testbed.settle();
+            while testbed.tasks(web).len() < 3_000 {
+                testbed.tick();
+            }
             let other = testbed.node("w2", 64 << 10);
             let since = testbed.now;
             testbed.alter(lost, |node| {
