@@ -10,6 +10,7 @@ pub mod diagnostic;
 pub mod json;
 pub mod kustomize;
 pub mod manifest;
+mod names;
 pub mod object;
 pub mod ownership;
 pub mod patch;

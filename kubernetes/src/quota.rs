@@ -3,11 +3,11 @@
 
 use crate::claims::{CLAIM, template_of};
 use crate::json::Json;
+use crate::names::service_name;
 use crate::object::Object;
 use crate::quantity::{canonical, units};
 use crate::resource::{self, Handling};
 use crate::stored;
-use crate::translate::service_name;
 use rswarm_control::model::{Manifest, QuotaResource, qualify};
 use rswarm_control::state::State;
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! The labels that Kubernetes' controllers add to pods.
 
-use super::names::template_hash;
 use crate::json::{Json, object_mut};
+use crate::names::template_hash;
 use crate::object::Field;
 use crate::selector;
 use serde_json::Value;

@@ -2,7 +2,6 @@
 
 mod context;
 pub(crate) mod labels;
-mod names;
 pub mod namespace;
 pub mod network;
 mod placement;
@@ -12,8 +11,8 @@ mod scaling;
 mod tests;
 mod workloads;
 
+pub use crate::names::{TEMPLATE_HASH_LABEL, service_name, template_hash};
 pub use context::{Content, Context, Workload};
-pub use names::{TEMPLATE_HASH_LABEL, service_name, template_hash};
 
 use crate::diagnostic::Diagnostics;
 use crate::support::Support;

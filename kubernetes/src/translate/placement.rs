@@ -2,9 +2,9 @@
 
 use super::context::{Context, Workload};
 use super::labels::matches_template;
-use super::names::service_name;
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
+use crate::names::service_name;
 use crate::object::Field;
 use crate::support::{Support, applied, warned, whole};
 use rswarm_control::model::{

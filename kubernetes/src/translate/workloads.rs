@@ -1,9 +1,9 @@
 //! How many pods a workload has, and how they are restarted and updated.
 
 use super::context::{Context, Workload};
-use super::names::{TEMPLATE_HASH_LABEL, service_name, template_hash};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
+use crate::names::{TEMPLATE_HASH_LABEL, service_name, template_hash};
 use crate::object::{Field, Object};
 use crate::quantity::number_or_percentage;
 use crate::support::{Support, applied, rejected, warned, whole};
