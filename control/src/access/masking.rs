@@ -4,7 +4,7 @@ use super::{Action, Caller};
 use crate::hidden::{Masking, REDACTED, VISIBLE_LABEL};
 use crate::model::{
     ALL_NAMESPACES, BackupPolicy, BackupSpec, CronJob, GitSync, IdentityKind, Release, Service, ServiceSpec,
-    Task, namespace_of,
+    Task, TaskReason, namespace_of,
 };
 use crate::state::events::{Event, Subject};
 use crate::state::{Replacement, State};
@@ -71,14 +71,21 @@ pub(super) fn replacements(state: &State, caller: &Caller) -> Vec<Replacement> {
             let masked = masking(&task.service_name)?.mask_task(&task.spec, visible);
             (!Arc::ptr_eq(&masked, &task.spec)).then_some(masked)
         });
-        all.extend(
-            masked.clone().map(|spec| Replacement::Task(Arc::new(Task { spec, ..Task::clone(task) }))),
-        );
+        let has_output = quotes_probe(task) && masking(&task.service_name).is_some();
+        if masked.is_some() || has_output {
+            let mut task =
+                Task { spec: masked.clone().unwrap_or_else(|| task.spec.clone()), ..Task::clone(task) };
+            mask_task_output(&mut task);
+            all.push(Replacement::Task(Arc::new(task)));
+        }
     }
     for (position, event) in state.events().enumerate() {
-        if event.subject == Subject::Backup && masking(&event.name).is_some() {
+        let is_backup = event.subject == Subject::Backup;
+        let has_output = event.attributes.iter().any(|(_, value)| probe_output_at(value).is_some());
+        if (is_backup || has_output) && masking(&event.name).is_some() {
             let mut event = Event::clone(event);
-            event.attributes.retain(|(name, _)| name != "error");
+            event.attributes.retain(|(name, _)| !is_backup || name != "error");
+            event.attributes.iter_mut().for_each(|(_, value)| mask_probe_output(value));
             all.push(Replacement::Event(position, Arc::new(event)));
         }
     }
@@ -90,18 +97,21 @@ fn service(service: &Service, masking: Masking) -> Replacement {
     let previous = service.previous.iter_mut().map(|revision| &mut revision.spec);
     let pending = service.pending.iter_mut().map(|pending| &mut pending.spec);
     previous.chain(pending).chain([&mut service.spec]).for_each(|spec| masking.mask_service(spec));
+    service.update_status.iter_mut().for_each(|status| mask_probe_output(&mut status.message));
     Replacement::Service(Arc::new(service))
 }
 
 fn cron_job(job: &CronJob, masking: Masking) -> Replacement {
     let mut job = job.clone();
     masking.mask_service(&mut job.job);
+    job.history.iter_mut().for_each(|run| mask_probe_output(&mut run.message));
     Replacement::CronJob(Arc::new(job))
 }
 
 fn release(release: &Release, masking: Masking) -> Replacement {
     let mut release = release.clone();
     release.set.services.iter_mut().for_each(|service| masking.mask_service(&mut service.spec));
+    mask_probe_output(&mut release.reason);
     release.manifests.clear();
     release.set.source = Default::default();
     release.set.backups.values_mut().for_each(mask_hooks);
@@ -113,6 +123,8 @@ fn sync(sync: &GitSync, is_masked: bool) -> Replacement {
     let mut sync = sync.without_secrets();
     let messages = sync.stacks.values_mut().map(|stack| &mut stack.message).chain(sync.rejected.values_mut());
     messages.filter(|_| is_masked).for_each(|text| text.truncate(text.find('\n').unwrap_or(text.len())));
+    let reasons = sync.stacks.values_mut().flat_map(|stack| [&mut stack.message, &mut stack.failure]);
+    reasons.filter(|_| is_masked).for_each(mask_probe_output);
     Replacement::Sync(Arc::new(sync))
 }
 
@@ -130,4 +142,70 @@ fn backup_policy(policy: &BackupPolicy) -> Replacement {
 fn mask_hooks(spec: &mut BackupSpec) {
     let hooks = [&mut spec.before, &mut spec.after].into_iter();
     hooks.filter(|hook| !hook.is_empty()).for_each(|hook| *hook = vec![REDACTED.to_owned()]);
+}
+
+/// Where the output of a health check or readiness probe begins in a message. It may quote the task's environment.
+fn probe_output_at(text: &str) -> Option<usize> {
+    let starts =
+        TaskReason::PROBE_FAILURES.into_iter().filter(|_| text.contains(": ")).filter_map(|reason| {
+            let prefix = reason.message_prefix().trim_end_matches(": ");
+            let mut ends = text.match_indices(prefix).map(|(at, _)| at + prefix.len());
+            ends.find(|end| text[*end..].starts_with(": ")).map(|end| end + 2)
+        });
+    starts.min()
+}
+
+fn mask_probe_output(text: &mut String) {
+    if let Some(at) = probe_output_at(text) {
+        text.replace_range(at.., REDACTED);
+    }
+}
+
+fn quotes_probe(task: &Task) -> bool {
+    let exits = task.status.containers.iter().map(|it| &*it.last_exit);
+    let mut texts = task
+        .history
+        .iter()
+        .map(|it| &*it.why)
+        .chain(exits)
+        .chain([&*task.status.message, &*task.status.error]);
+    texts.any(|text| probe_output_at(text).is_some())
+}
+
+fn mask_task_output(task: &mut Task) {
+    let status = &mut task.status;
+    let exits = status.containers.iter_mut().map(|it| &mut it.last_exit);
+    exits.chain([&mut status.message, &mut status.error]).for_each(mask_probe_output);
+    for step in &mut task.history {
+        if let Some(at) = probe_output_at(&step.why) {
+            step.why = format!("{}{REDACTED}", &step.why[..at]).into();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{AccessRole, Grant, Identity, Observed};
+    use crate::state::{Change, Report};
+    use crate::testing::{Testbed, spec};
+
+    #[test]
+    fn a_viewer_reads_the_output_of_a_health_check_nowhere() {
+        let mut testbed = Testbed::new();
+        testbed.node("n1", 64);
+        let web = testbed.service(spec("web", 1));
+        testbed.settle();
+        let report = testbed.report_of(testbed.tasks(web)[0].id, Observed::Failed);
+        let error = "unhealthy container: cannot log in with hunter2".into();
+        testbed.commit(vec![Change::Report(Report { error, ..report })]).expect("it applies");
+        testbed.tick();
+        for (role, is_visible) in [(AccessRole::Viewer, false), (AccessRole::Editor, true)] {
+            let caller =
+                Caller::new(Identity::new(IdentityKind::User, "ann"), vec![Grant::new(role, ALL_NAMESPACES)]);
+            let view = format!("{:?}", crate::access::view(&Arc::new(testbed.state.clone()), &caller));
+            assert!(view.contains("unhealthy container"));
+            assert_eq!(view.contains("hunter2"), is_visible);
+        }
+    }
 }
