@@ -14,11 +14,15 @@ use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// How many lines of a task are buffered for merging.
 const LINE_BUFFER: usize = 256;
+/// How long and how often a followed log is requested again, which covers a restart of its node's daemon.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
+const RESUME_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The note for a worker that requests the logs of a service with tasks on other nodes.
 const OMITTED_NOTE: &str = "logs of tasks on other nodes are omitted, because a worker can only read the logs of its own \
@@ -196,7 +200,9 @@ async fn follow_logs(
         }
         tokio::select! {
             () = sink.closed() => return,
-            changed = watch.changed() => if changed.is_err() { return },
+            changed = watch.changed() => if changed.is_err() {
+                return drop(sink.send(Err(Status::unavailable("the manager has stopped"))).await);
+            },
         }
     }
 }
@@ -226,36 +232,57 @@ async fn merge(mut streams: Vec<mpsc::Receiver<Result<pb::LogLine, Status>>>, si
     }
 }
 
-/// Reads the lines of one task. If the request to its node fails, sends a note; other tasks are not affected.
+/// Reads the lines of one task. If the request to its node fails, sends a note; other tasks are not affected. A
+/// followed log continues where it broke off, if the node returns in time.
 async fn read(
     source: LogSource,
-    node_request: pb::TaskLogsRequest,
+    mut request: pb::TaskLogsRequest,
     dialer: Arc<Dialer>,
     sink: Sink<pb::LogLine>,
 ) {
-    let task = &source.task;
-    let line = source.empty_line();
-    let read = async {
-        let channel = dialer.probed_channel(&source.node, &source.addr, Purpose::Calls).await;
-        let channel = channel.map_err(|error| Status::unavailable(format!("{error:#}")))?;
-        let mut client = pb::agent_client::AgentClient::new(channel);
-        let mut lines = client.task_logs(node_request).await?.into_inner();
-        while let Some(got) = lines.message().await? {
-            let pb::TaskLogLine { at_ns, stderr, line: text, partial } = got;
-            let line = pb::LogLine { at_ns, stderr, line: text, partial, ..line.clone() };
-            if sink.send(Ok(line)).await.is_err() {
-                break;
+    // The time of the last line that was sent, and the number of lines with that time.
+    let (mut last, mut failed_at) = ((0, 0_u64), None::<Instant>);
+    loop {
+        let mut sent = last;
+        let attempt = async {
+            let channel = dialer.probed_channel(&source.node, &source.addr, Purpose::Calls).await;
+            let channel = channel.map_err(|error| Status::unavailable(format!("{error:#}")))?;
+            let mut lines =
+                pb::agent_client::AgentClient::new(channel).task_logs(request.clone()).await?.into_inner();
+            failed_at = None;
+            while let Some(pb::TaskLogLine { at_ns, stderr, line, partial }) = lines.message().await? {
+                if sent.1 > 0 && at_ns <= sent.0 {
+                    sent.1 -= u64::from(at_ns == sent.0);
+                    continue;
+                }
+                (sent.1, last) = (0, (at_ns, if at_ns == last.0 { last.1 + 1 } else { 1 }));
+                if sink
+                    .send(Ok(pb::LogLine { at_ns, stderr, line, partial, ..source.empty_line() }))
+                    .await
+                    .is_err()
+                {
+                    break;
+                }
             }
+            Ok::<(), Status>(())
+        };
+        let Err(status) = attempt.await else { return };
+        let is_transient =
+            matches!(status.code(), Code::Unavailable | Code::Internal | Code::Unknown | Code::Cancelled);
+        let resumes =
+            request.follow && is_transient && failed_at.is_none_or(|at| at.elapsed() < RESUME_TIMEOUT);
+        if failed_at.is_none() || !resumes {
+            let (task, node, next) =
+                (source.task.name(), &source.node_name, if resumes { "; trying again" } else { "" });
+            let note = format!("cannot get the logs of {task} from node {node}: {}{next}", status.message());
+            let _ = sink.send(Ok(pb::LogLine { note, ..source.empty_line() })).await;
         }
-        Ok::<(), Status>(())
-    };
-    if let Err(status) = read.await {
-        let note = format!(
-            "cannot get the logs of {} from node {}: {}",
-            task.name(),
-            source.node_name,
-            status.message()
-        );
-        let _ = sink.send(Ok(pb::LogLine { note, ..line })).await;
+        failed_at.get_or_insert_with(Instant::now);
+        if !resumes || tokio::time::timeout(RESUME_INTERVAL, sink.closed()).await.is_ok() {
+            return;
+        }
+        if last.1 > 0 {
+            (request.tail, request.since_ms) = (-1, (last.0 / 1_000_000) as _);
+        }
     }
 }
