@@ -38,6 +38,23 @@ export default {
     await rswarm('stack rm staging/blog');
   }),
 
+  'a pasted value keeps its line breaks': () => asAdmin(async (page) => {
+    await visit(page, 'deploy');
+    await page.fill('[name=name]', 'staging/keys');
+    await page.fill('#compose', FILE);
+    await press(page, 'Show plan');
+    await page.getByLabel('Value of PASSWORD').evaluate((field) => {
+      const clipboardData = new DataTransfer();
+      clipboardData.setData('text', 'one\ntwo\n');
+      field.dispatchEvent(new ClipboardEvent('paste', { clipboardData, bubbles: true, cancelable: true }));
+    });
+    await page.locator('.variable input[type=password][readonly]').waitFor();
+    await press(page, 'Show plan');
+    await applyPlan(page);
+    assert.deepEqual((await inspect('service', 'staging/keys_app')).Spec.TaskTemplate.ContainerSpec.Env, ['PASSWORD=one\ntwo\n']);
+    await rswarm('stack rm staging/keys');
+  }),
+
   'edits survive navigation and a concurrent deployment, which they do not overwrite unasked': () => asAdmin(async (page) => {
     await visit(page, 'deploy/shop');
     const edited = (await page.inputValue('#compose')).replace('replicas: 2', 'replicas: 1');

@@ -163,11 +163,18 @@ class Editor {
     const splice = (...args) => this.edit({ variables: this.draft.variables.toSpliced(...args) });
     const row = ({ name, value, isStored, isLost }, index) => {
       const change = (changes) => splice(index, 1, { ...this.draft.variables[index], ...changes });
+      // A one-line field would turn the line breaks of a key or certificate into spaces.
+      const onpaste = (event) => {
+        const text = event.clipboardData.getData('text');
+        if (!text.trim().includes('\n') && !value.includes('\n')) return;
+        event.preventDefault();
+        change({ value: text, isLost: false });
+      };
       return h('div', { class: 'variable' },
         input(name, (name) => change({ name }), { 'aria-label': `Name of variable ${index + 1}`, placeholder: 'NAME', required: true, readonly: isStored, pattern: '\\w+' }),
         input(value, (value) => change({ value, isLost: false }), {
           'aria-label': `Value of ${name}`, type: this.showsValues ? 'text' : 'password', autocomplete: 'new-password', required: isLost,
-          placeholder: isLost ? 'enter it again' : isStored ? 'unchanged' : 'empty',
+          placeholder: isLost ? 'enter it again' : isStored ? 'unchanged' : 'empty', readonly: value.includes('\n'), onpaste,
         }),
         iconButton('close', `Remove variable ${name}`, () => splice(index, 1)));
     };
