@@ -16,8 +16,9 @@ use rswarm_kubernetes::write::dry_run_result;
 use rswarm_proto::secret::{encode_base36, random_bytes};
 use serde_json::Value;
 
-/// How often a change is repeated if another client changes the object first.
-const RETRIES_MAX: usize = 8;
+/// How often a change is repeated if another client changes the object first. Each round has a winner, so this many
+/// clients can write at once.
+const RETRIES_MAX: usize = 64;
 /// The part of `generateName` that fits into a DNS label with the random suffix.
 const NAME_PREFIX_CHARS_MAX: usize = 58;
 

@@ -3,10 +3,10 @@
 use super::find_namespace;
 use crate::model::QuotaResource::{self, Ports, Secrets, Services, VolumeBytes, Volumes};
 use crate::model::{
-    ContentKind, Mount, Namespace, Service, Slot, VolumeKind, is_generated_volume_name, local_name,
+    ContentKind, Mode, Mount, Namespace, Service, Slot, VolumeKind, is_generated_volume_name, local_name,
     namespace_of,
 };
-use crate::orchestrator::desired_task_count;
+use crate::orchestrator::{completed_slot_count, desired_task_count, open_slots, will_not_restart};
 use crate::quota::{Amounts, absent_slot_count};
 use crate::rejection::Rejection;
 use crate::state::{Change, State};
@@ -128,6 +128,21 @@ fn check_growth(
 /// A slot whose task is larger than the spec counts as that task, because the update may never replace it.
 fn service_demand(state: &State, service: &Service) -> Amounts {
     let count = desired_task_count(state, service) as usize + absent_slot_count(state, service);
+    let count = match service.spec.mode {
+        // A slot that has failed for good needs nothing.
+        Mode::ReplicatedJob { .. } if count > 0 => {
+            let slots = open_slots(state, service.id);
+            let failed = slots.values().filter(|tasks| will_not_restart(service, tasks)).count();
+            let remaining = service
+                .spec
+                .mode
+                .replicas()
+                .unwrap_or(0)
+                .saturating_sub(completed_slot_count(state, service));
+            count.min((remaining as usize).saturating_sub(failed))
+        }
+        _ => count,
+    };
     let cost = Amounts::of_task(&service.spec.task);
     let mut outdated: BTreeMap<Slot, Amounts> = BTreeMap::new();
     for task in state.tasks_of(service.id).filter(|it| it.spec_version != service.spec_version) {

@@ -114,12 +114,22 @@ fn expire_if_exhausted(builder: &mut PlanBuilder, service: &Service) -> bool {
     let (state, policy) = (builder.state(), &service.spec.task.restart);
     let retries = if policy.condition == RestartCondition::None { Some(0) } else { policy.max_attempts };
     let is_exhausted = policy.shares_attempts
-        && retries.is_some_and(|max| failed_attempt_count(state, service) > max)
+        && retries.is_some_and(|max| {
+            failed_attempt_count(state, service) > max || max == 0 && was_evicted(state, service)
+        })
         && global::desired_task_count(state, service) > 0;
     if is_exhausted {
         builder.propose(Change::ExpireJob { service: service.id, spec_version: service.spec_version });
     }
     is_exhausted
+}
+
+/// Whether the latest task of a slot was stopped after it had started. Running it again would be a retry.
+fn was_evicted(state: &State, service: &Service) -> bool {
+    let is_evicted = |task: &Arc<Task>| task.desired == Desired::Shutdown && task.status.running_at.is_some();
+    open_slots(state, service.id)
+        .values()
+        .any(|tasks| !is_done(tasks) && tasks.last().is_some_and(is_evicted))
 }
 
 /// Whether a job's run has passed its deadline; if so, the expiry is recorded. A run that completed before its deadline

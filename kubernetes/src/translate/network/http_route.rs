@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 /// The Gateway API's limit on the items of most lists.
 const ITEMS_MAX: usize = 64;
 
-pub(super) fn translate(routes: &mut Routes<'_, '_>, route: &Object) {
+pub(super) fn translate<'a>(routes: &mut Routes<'a, '_>, route: &'a Object) {
     let spec = route.at("spec");
     reject_others(&spec, "parentRefs hostnames rules", routes.diagnostics);
     let origins = origins(routes, &spec);

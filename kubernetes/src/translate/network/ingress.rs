@@ -17,7 +17,7 @@ const WILDCARDS: [(&str, &str); 7] = [
     ("", "/"),
 ];
 
-pub(super) fn translate(routes: &mut Routes<'_, '_>, ingress: &Object) {
+pub(super) fn translate<'a>(routes: &mut Routes<'a, '_>, ingress: &'a Object) {
     let options = annotations::options(routes, ingress);
     let class = ingress.at("spec.ingressClassName").present();
     let class =
@@ -65,7 +65,7 @@ pub(super) fn translate(routes: &mut Routes<'_, '_>, ingress: &Object) {
     }
 }
 
-fn add(routes: &mut Routes<'_, '_>, address: &str, backend: &Field<'_>, options: Vec<String>) {
+fn add<'a>(routes: &mut Routes<'a, '_>, address: &str, backend: &Field<'a>, options: Vec<String>) {
     let service = backend.at("service");
     routes.add(address, &service, service["port"].get("name").unwrap_or(&service["port"]["number"]), options);
 }

@@ -1,10 +1,10 @@
 //! Adds HTTP routes to the workloads behind Services, and declares the secrets that routes need.
 
-use super::service::{Backend, Backends, only_backend, protocol};
+use super::service::{Backend, Backends, only_backend, placeholder, protocol};
 use super::{Content, Context, PodClass, Workload};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
-use crate::object::Field;
+use crate::object::{Field, Object};
 use crate::translate::service_name;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rswarm_control::model::{CERTIFICATE_LABEL, ContentKind, HttpRoute, Labels, Protocol};
@@ -24,32 +24,17 @@ pub(super) struct Routes<'a, 'b> {
     pub backends: Backends<'a>,
 }
 
-impl Routes<'_, '_> {
+impl<'a> Routes<'a, '_> {
     /// Routes an address to the Service that `backend` names. `port` is the name or number of one of its ports.
-    pub fn add(&mut self, address: &str, backend: &Field<'_>, port: &Value, mut options: Vec<String>) {
-        let name = backend["name"].text();
-        let Some((service, selected)) = self.context.get("Service", name).zip(self.backends.get(name)) else {
-            return self
-                .diagnostics
-                .warn(backend, format!("the route is not served until Service {name} exists"));
-        };
-        let is_meant = |it: &Field<'_>| {
-            (it["port"] == *port || it["name"] == *port) && protocol(it) == Some(Protocol::Tcp)
-        };
-        let Some(port) = service.at("spec.ports").list().into_iter().find(is_meant) else {
-            return self
-                .diagnostics
-                .warn(backend, format!("the route is not served: Service {name} has no TCP port {port}"));
-        };
-        let Some(Backend { workload: index, target, targets }) =
-            only_backend(&port, selected, self.workloads, self.diagnostics)
-        else {
-            return self
-                .diagnostics
-                .warn(backend, format!("the route is not served until Service {name} selects a workload"));
-        };
+    pub fn add(&mut self, address: &str, backend: &Field<'a>, port: &Value, mut options: Vec<String>) {
+        let (Backend { workload: index, target, targets }, app_protocol) =
+            self.find_backend(backend, port).unwrap_or_else(|why| {
+                // Without the route, its requests would match a shorter path, and escape its restrictions.
+                self.diagnostics.warn(backend, format!("the route responds with 503 until {why}"));
+                (self.unavailable_backend(backend.object), "")
+            });
         if options.iter().all(|option| !option.starts_with("protocol=")) {
-            match port["appProtocol"].text() {
+            match app_protocol {
                 "kubernetes.io/h2c" | "grpc" => options.push("protocol=h2c".into()),
                 "kubernetes.io/wss" | "https" => options.push("protocol=https".into()),
                 _ => {}
@@ -97,6 +82,33 @@ impl Routes<'_, '_> {
                 .diagnostics
                 .error(backend, format!("{address} already has a different route; remove one")),
         }
+    }
+
+    /// The pods behind a port of a Service with the port's `appProtocol`, or what is missing.
+    fn find_backend(&mut self, backend: &Field<'_>, port: &Value) -> Result<(Backend, &'a str), String> {
+        let name = backend["name"].text();
+        let found = self.context.get("Service", name).zip(self.backends.get(name));
+        let (service, selected) = found.ok_or_else(|| format!("Service {name} exists"))?;
+        let is_meant = |it: &Field<'_>| {
+            (it["port"] == *port || it["name"] == *port) && protocol(it) == Some(Protocol::Tcp)
+        };
+        let found = service.at("spec.ports").list().into_iter().find(is_meant);
+        let port = found.ok_or_else(|| format!("Service {name} has a TCP port {port}"))?;
+        let found = only_backend(&port, selected, self.workloads, self.diagnostics);
+        Ok((
+            found.ok_or_else(|| format!("Service {name} selects a workload"))?,
+            port.value["appProtocol"].text(),
+        ))
+    }
+
+    /// A service without tasks for the routes of an Ingress or HTTPRoute that lead nowhere.
+    fn unavailable_backend(&mut self, object: &'a Object) -> Backend {
+        let workload =
+            self.workloads.iter().position(|it| std::ptr::eq(it.object, object)).unwrap_or_else(|| {
+                self.workloads.push(placeholder(object));
+                self.workloads.len() - 1
+            });
+        Backend { workload, target: 80, targets: Vec::new() }
     }
 
     /// Gives gateways the certificate in the TLS Secret that a field names.

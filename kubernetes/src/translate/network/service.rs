@@ -10,12 +10,12 @@ use crate::translate::service_name;
 use rswarm_control::admission::field_names;
 use rswarm_control::model::{
     ContainerSpec, DeclaredService, EndpointKind, InvalidEndpoint, NamedEndpoint, PortMode, PortSpec,
-    Protocol, ServiceSpec, namespace_of,
+    Protocol, ServiceSpec, namespace_of, qualify,
 };
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The label of a service without tasks, which only holds the name of a Service.
+/// The label of a service without tasks, which only holds the name of a Service, or routes without a backend.
 const PLACEHOLDER_LABEL: &str = "rswarm.kubernetes.service";
 /// The default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
 const AFFINITY_SECONDS: u32 = 10_800;
@@ -23,7 +23,7 @@ const AFFINITY_SECONDS: u32 = 10_800;
 /// The indexes of the workloads that each Service selects. Those that usually run come first.
 pub(super) type Backends<'a> = BTreeMap<&'a str, Vec<usize>>;
 
-/// Whether a service only holds the name of a Service that selects no workload.
+/// Whether a service only holds the name of a Service that selects no workload, or routes without a backend.
 pub fn is_placeholder(spec: &ServiceSpec) -> bool {
     spec.labels.contains_key(PLACEHOLDER_LABEL) && spec.mode.replicas() == Some(0)
 }
@@ -83,7 +83,7 @@ pub(super) fn translate<'a>(
         let labeled =
             service.0["spec"]["selector"].string_map().into_iter().filter_map(|it| by_label.get(&it));
         let candidates = Vec::from_iter(labeled.min_by_key(|it| it.len()).into_iter().flatten().copied());
-        let mut selected = select(service, &candidates, workloads, diagnostics);
+        let mut selected = select(context, service, &candidates, workloads, diagnostics);
         if selected.is_empty() {
             selected.push(workloads.len());
             workloads.push(placeholder(service));
@@ -194,6 +194,7 @@ fn is_idle(workload: &Workload<'_>) -> bool {
 }
 
 fn select(
+    context: &Context<'_>,
     service: &Object,
     candidates: &[usize],
     workloads: &[Workload<'_>],
@@ -220,13 +221,24 @@ fn select(
     let is_leaving = |workload: &Workload<'_>| {
         !selects_ordinals(service) && workload.pods.last().is_some_and(|it| !selects(service, &it.pod))
     };
-    selected.sort_by_key(|index| (is_idle(&workloads[*index]), is_leaving(&workloads[*index])));
+    // The first gets all external traffic, which a new or unready workload must not take over.
+    let seniority = |workload: &Workload<'_>| {
+        let existing =
+            context.state.service_by_name(&qualify(workload.object.namespace(), &workload.service.spec.name));
+        existing.map_or((true, u64::MAX), |it| {
+            (!context.state.tasks_of(it.id).any(|task| task.is_wanted() && task.is_serving()), it.meta.number)
+        })
+    };
+    selected.sort_by_cached_key(|index| {
+        let workload = &workloads[*index];
+        (is_idle(workload), is_leaving(workload), seniority(workload))
+    });
     selected
 }
 
-fn placeholder(object: &Object) -> Workload<'_> {
+pub(super) fn placeholder(object: &Object) -> Workload<'_> {
     // Kubernetes names have no underscore, and the built-in image needs no registry.
-    let name = service_name(&format!("{}_service", object.name()));
+    let name = service_name(&format!("{}_{}", object.name(), object.kind().to_ascii_lowercase()));
     let mut spec = ServiceSpec::new(&name, 0, ContainerSpec::new("rswarm/demo"));
     spec.labels.insert(PLACEHOLDER_LABEL.to_owned(), object.name().to_owned());
     let service =

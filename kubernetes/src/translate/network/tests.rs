@@ -95,6 +95,16 @@ fn ingresses_become_routes_and_never_lose_their_protection() {
 }
 
 #[test]
+fn a_route_without_a_backend_keeps_its_path() {
+    for backend in ["name: gone, port: {number: 80}", "name: web, port: {number: 81}"] {
+        let body = format!(
+            "spec: {{rules: [{{host: a.test, http: {{paths: [{{path: /admin, pathType: Prefix, backend: {{service: {{{backend}}}}}}}]}}}}]}}"
+        );
+        check("networking.k8s.io/v1", "Ingress", &body, "x_ingress: a.test/admin=80");
+    }
+}
+
+#[test]
 fn http_routes_match_only_hosts_and_paths() {
     for (rule, expected) in [
         ("matches: [{path: {value: /a}}]", "web: a.test/a=8080"),

@@ -147,6 +147,49 @@ fn a_job_counts_failures_against_one_backoff_limit() {
 }
 
 #[test]
+fn a_deleted_pod_runs_again_only_if_its_job_allows_retries() {
+    for (limit, fails) in [(0, true), (1, false)] {
+        let mut job = Running::job(&format!("backoffLimit: {limit}"));
+        let task = job.live().remove(0);
+        job.delete_pod(&task);
+        job.pass(1);
+        assert_eq!((job.status().contains("BackoffLimitExceeded"), job.live().is_empty()), (fails, fails));
+    }
+}
+
+#[test]
+fn a_second_workload_behind_a_service_does_not_take_over_its_port() {
+    let labeled = |name| {
+        let spec = format!(
+            "spec: {{selector: {{matchLabels: {{app: z, track: {name}}}}}, template: {{metadata: {{labels: {{app: z, track: {name}}}}}, spec: {{{PLAIN}}}}}}}"
+        );
+        object("apps/v1", "Deployment", name, &spec)
+    };
+    let mut app = Running::new(&labeled("stable"));
+    app.apply(&object(
+        "v1",
+        "Service",
+        "z",
+        "spec: {type: NodePort, selector: {app: z}, ports: [{port: 80}]}",
+    ));
+    app.apply(&labeled("canary"));
+    assert_eq!(["stable", "canary"].map(|it| app.cluster.service(it).spec.endpoint.ports.len()), [1, 0]);
+}
+
+#[test]
+fn a_failed_pod_uses_no_quota() {
+    let mut pod =
+        Running::new(&object("v1", "Pod", "once", &format!("spec: {{restartPolicy: Never, {PLAIN}}}")));
+    let used = |pod: &Running| {
+        rswarm_control::namespaces::demand(&pod.cluster.state, "default")
+            [rswarm_control::model::QuotaResource::Tasks]
+    };
+    assert_eq!(used(&pod), 1);
+    pod.exit(Observed::Failed);
+    assert_eq!(used(&pod), 0);
+}
+
+#[test]
 fn a_deadline_fails_a_running_job_but_changes_no_earlier_outcome() {
     let spec = "backoffLimit: 0, activeDeadlineSeconds: 500";
     let mut job = Running::job(spec);

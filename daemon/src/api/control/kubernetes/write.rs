@@ -48,8 +48,16 @@ impl Control {
             let stripe = |name| {
                 BuildHasherDefault::<DefaultHasher>::default().hash_one(name) as usize % NAMESPACE_LOCKS.len()
             };
-            let stripes: BTreeSet<usize> =
+            let mut stripes: BTreeSet<usize> =
                 write.namespaces(&state, self.caller()).into_iter().map(stripe).collect();
+            // The first workload of any namespace creates the network that they share.
+            if self.caller().is_cluster_admin()
+                && state.network_by_name(rswarm_control::model::CLUSTER_NETWORK).is_none()
+            {
+                stripes.insert(stripe(
+                    rswarm_control::model::namespace_of(rswarm_control::model::CLUSTER_NETWORK).into(),
+                ));
+            }
             let mut guards = Vec::new();
             for stripe in stripes {
                 guards.push(NAMESPACE_LOCKS[stripe].lock().await);
