@@ -45,7 +45,24 @@ pub(super) fn find_stacks(
         };
         stacks.push(StackSource { directory, name: name.map_err(describe) });
     }
+    // Otherwise these would count as deleted.
+    for directory in &layout.deployed {
+        if stacks.iter().all(|it| it.directory != *directory) && is_unsearched(root, directory, layout) {
+            let why = "it has become a link or a submodule, which is not searched; restore the directory, or delete it";
+            stacks.push(StackSource { directory: directory.clone(), name: Err(why.into()) });
+        }
+    }
     Ok(stacks.iter().map(|stack| reject_duplicate(stack, &stacks)).collect())
+}
+
+/// Whether a directory may still have a stack, but lies behind a link or in a submodule.
+fn is_unsearched(root: &Path, directory: &str, layout: &Layout) -> bool {
+    let path = root.join(directory);
+    path.ancestors().take_while(|it| *it != root).any(|it| {
+        let is_submodule =
+            it.read_dir().is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied);
+        is_submodule || it.is_symlink() && find_main_file(&path, layout).is_some()
+    })
 }
 
 /// Reads the Compose files of the stack in `directory`.

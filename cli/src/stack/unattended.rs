@@ -131,5 +131,11 @@ mod tests {
         assert_eq!(list("/one/", None).unwrap(), "one/db=db");
         assert_eq!(list(".", Some("prod.yml")).unwrap(), "apps/vote=vote");
         assert_eq!(["docs", "missing", ".."].map(|path| list(path, None)), [None, None, None]);
+
+        std::os::unix::fs::symlink("../.devcontainer", root.join("one/linked")).unwrap();
+        let deployed = ["one/linked", "one/deleted"].map(str::to_owned).into();
+        let stacks = discover(&root, &Layout { path: "one".into(), deployed, ..Layout::default() }).unwrap();
+        let found = Vec::from_iter(stacks.iter().map(|it| (&*it.directory, it.name.is_ok())));
+        assert_eq!(found, [("one/db", true), ("one/linked", false)]);
     }
 }

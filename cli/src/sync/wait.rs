@@ -1,9 +1,11 @@
 //! Requests a poll, and follows the deployment of the newest commit.
 
 use crate::waiting::{Retries, Waiting};
-use crate::{Client, Context, ExitStatus, Failure, IntoMessage, pb};
+use crate::{Client, Context, ExitStatus, Failure, pb};
 use anyhow::Result;
-use rswarm_control::model::{GitSync, Service, SyncState, SyncedStack, local_name, short_commit};
+use rswarm_control::model::{
+    GitSync, Service, SyncState, SyncedStack, UpdateStatus, local_name, short_commit,
+};
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::time::Duration;
@@ -18,13 +20,17 @@ pub(super) async fn poll(
 ) -> Result<()> {
     let name = request.name.clone();
     let work = async {
-        client.syncs.poll_sync(request).await.into_message()?;
-        if waiting.detach { Ok(()) } else { follow(cx, client, &name).await }
+        let before = client.git_sync(&name).await?;
+        let mut retries = Retries::default();
+        while let Err(status) = client.syncs.poll_sync(request.clone()).await {
+            retries.wait(status.into()).await?;
+        }
+        if waiting.detach { Ok(()) } else { follow(cx, client, &name, &before).await }
     };
     waiting.limit(work, "the sync continues; see `rswarm sync ls`").await
 }
 
-async fn follow(cx: &mut Context, client: &mut Client, name: &str) -> Result<()> {
+async fn follow(cx: &mut Context, client: &mut Client, name: &str, before: &GitSync) -> Result<()> {
     let (mut printed, mut retries) = (BTreeSet::new(), Retries::default());
     loop {
         let sync = match client.git_sync(name).await {
@@ -45,27 +51,46 @@ async fn follow(cx: &mut Context, client: &mut Client, name: &str) -> Result<()>
                 writeln!(cx.out, "{}", line.trim_end())?;
             }
         }
+        for name in before.stacks.keys().filter(|it| !sync.stacks.contains_key(*it)) {
+            let fate = if sync.spec.prune { "removed" } else { "no longer synced" };
+            if printed.insert(name.clone()) {
+                writeln!(cx.out, "{}: {fate}", local_name(name))?;
+            }
+        }
         cx.out.flush()?;
         let is_deploying =
             |it: &SyncedStack| !it.paused && it.state == SyncState::Deploying && !needs_decision(it);
         let is_busy = sync.stacks.values().any(is_deploying) || sync.replaced_stack().is_some();
-        if sync.paused || !is_busy && !is_rolling_back(client, &sync).await {
-            return failure(&sync).map_or(Ok(()), |failure| Err(failure.into()));
+        if sync.paused || !is_busy {
+            let rollbacks = rollback_statuses(client, &sync).await;
+            if let Some((name, status)) = rollbacks.iter().find(|(_, it)| it.state.is_paused()) {
+                let why = failure(&sync).map(|it| format!("{it}\n")).unwrap_or_default();
+                let message = format!("{why}the rollback of {name} has failed too: {}", status.message);
+                return Err(Failure::general(message).with_help(format!("see `rswarm why {name}`")).into());
+            }
+            if !rollbacks.iter().any(|(_, it)| it.state.is_moving()) {
+                return failure(&sync).map_or(Ok(()), |failure| Err(failure.into()));
+            }
         }
         tokio::time::sleep(REFRESH_INTERVAL).await;
     }
 }
 
-/// Whether tasks of a failed commit are still being replaced.
-async fn is_rolling_back(client: &mut Client, sync: &GitSync) -> bool {
+/// The latest updates of the services in stacks that were rolled back, unless they have begun another canary.
+async fn rollback_statuses(client: &mut Client, sync: &GitSync) -> Vec<(String, UpdateStatus)> {
+    if sync.paused || !sync.stacks.values().any(is_rolled_back) {
+        return Vec::new();
+    }
     let is_restored = |service: &Service| {
         let stack = service.declaration.as_ref().and_then(|it| sync.stacks.get(&it.owner));
-        stack.is_some_and(is_rolled_back)
-            && service.active_canary().is_none()
-            && service.update_status.as_ref().is_some_and(|it| it.state.is_moving())
+        stack.is_some_and(is_rolled_back) && service.active_canary().is_none()
     };
-    sync.stacks.values().any(is_rolled_back)
-        && rswarm_client::lists::services(client).await.is_ok_and(|all| all.iter().any(is_restored))
+    let services = rswarm_client::lists::services(client).await.unwrap_or_default();
+    services
+        .into_iter()
+        .filter(is_restored)
+        .filter_map(|it| Some((it.spec.name, it.update_status?)))
+        .collect()
 }
 
 fn is_rolled_back(stack: &SyncedStack) -> bool {

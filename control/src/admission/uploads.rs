@@ -36,6 +36,17 @@ fn for_rollback(state: &State, mut spec: ServiceSpec) -> ServiceSpec {
     spec
 }
 
+/// Lets a rollback that nobody attends keep the files that containers have changed, instead of failing on them.
+pub(super) fn keep_container_files(state: &State, spec: &mut ServiceSpec) {
+    for (volume, upload) in uploads_mut(spec) {
+        let is_restored =
+            newest_upload(state, volume).is_some_and(|it| !volume.is_empty() && it.digest != upload.digest);
+        if is_restored && upload.on_conflict == crate::model::OnConflict::Reject {
+            upload.on_conflict = crate::model::OnConflict::Keep;
+        }
+    }
+}
+
 /// The apply set for a rollback.
 pub(super) fn rollback_set(state: &State, mut set: DeclaredSet) -> DeclaredSet {
     for service in &mut set.services {

@@ -3,7 +3,7 @@
 use super::pruning::{missing_stacks, removed_stacks};
 use super::{Commit, StackSource, conflicting_claim, needs_stack, sanitize};
 use crate::admission::{OwnedObjects, objects_by_owner};
-use crate::model::{DeclaredSet, GitSync, Mount, Service, local_name, short_commit};
+use crate::model::{DeclaredSet, GitSync, Mount, Service, ServiceSpec, local_name, short_commit};
 use crate::state::State;
 use crate::volume_use::has_anonymous;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +24,8 @@ pub fn confirmation(state: &State, sync: &GitSync, commit: &Commit) -> Option<St
         .is_downgrade
         .then(|| format!("goes back to tag {}, because {} was deleted", commit.tag, sync.tag));
     let removal = describe_rename(state, &owned, sync, commit)
+        .or_else(|| describe_lost_value(state, &owned, sync, commit))
+        .or_else(|| describe_move(&owned, sync, commit))
         .or_else(|| describe_removals(state, &owned, sync, commit));
     let effects = Vec::from_iter(downgrade.into_iter().chain(removal)).join(", and ");
     (!effects.is_empty()).then(|| sanitize(&format!("commit {} {effects}", short_commit(&commit.id))))
@@ -62,6 +64,61 @@ fn describe_rename(
             new.path,
             local_name(old)
         ))
+    })
+}
+
+/// A stack that replaces another starts with the values in its files, not with those that were set by hand.
+fn describe_lost_value(
+    state: &State,
+    owned: &BTreeMap<String, OwnedObjects>,
+    sync: &GitSync,
+    commit: &Commit,
+) -> Option<String> {
+    let new = commit.stacks.iter().find(|it| it.set.is_some() && !sync.stacks.contains_key(&it.name))?;
+    removed_stacks(state, sync, commit).into_iter().find_map(|old| {
+        let declared = &state.release(old, sync.stacks.get(old)?.release)?.set.contents;
+        let updated = owned.get(old)?.contents.iter().find(|content| {
+            let mut same = declared.iter().filter(|it| (it.kind, &it.name) == (content.kind, &content.name));
+            same.any(|it| !state.has_same_data(it.payload, content.current_version().1.payload))
+        })?;
+        Some(format!(
+            "replaces stack {old} with the one in {}, which loses the value that was set by hand for {} {}; to keep it, set `name: {}` in its Compose file",
+            new.path, updated.kind, updated.name, local_name(old)
+        ))
+    })
+}
+
+/// A service with data counts as moved if it leaves one stack, and another gets one of that name with other volumes.
+fn describe_move(owned: &BTreeMap<String, OwnedObjects>, sync: &GitSync, commit: &Commit) -> Option<String> {
+    let sets = || commit.stacks.iter().filter_map(|it| it.set.as_ref());
+    let volumes = |spec: &ServiceSpec| {
+        BTreeSet::from_iter(spec.task.mounts().filter_map(volume_name).map(str::to_owned))
+    };
+    let exists = |set: &DeclaredSet, name: &str| {
+        owned.get(&set.owner).is_some_and(|it| it.services.iter().any(|it| it.spec.name == name))
+    };
+    let added = sets().filter(|it| needs_stack(sync, &it.owner, &commit.id));
+    let mut added = added
+        .flat_map(|set| set.services.iter().map(move |it| (set, &it.spec)))
+        .filter(|(set, it)| !exists(set, &it.name));
+    added.find_map(|(set, new)| {
+        let suffix = new.name.strip_prefix(&set.owner)?;
+        let mut others = sync.stacks.keys().filter(|it| **it != set.owner);
+        others.find_map(|stack| {
+            let name = format!("{stack}{suffix}");
+            let is_dropped = match commit.stacks.iter().find(|it| it.name_in(sync) == stack) {
+                Some(source) => source.set.as_ref()?.services.iter().all(|it| it.spec.name != name),
+                None => true,
+            };
+            let old = owned.get(stack)?.services.iter().find(|it| is_dropped && it.spec.name == name)?;
+            let (had, gets) = (volumes(&old.spec), volumes(new));
+            let lost = had.difference(&gets).next().filter(|_| !gets.is_subset(&had))?;
+            Some(format!(
+                "replaces service {name} with {}, which starts with empty volumes; to keep the data, give its volume `name: {}`",
+                new.name,
+                local_name(lost)
+            ))
+        })
     })
 }
 

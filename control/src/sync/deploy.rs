@@ -62,11 +62,17 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
         };
         match (&source.blocker, &source.set) {
             (Some(blocker), _) => blocked.push((name, blocker.clone())),
-            (None, Some(set)) => match deploy_stack(state, stored, stack, &commit.id, set, now) {
+            (None, Some(set)) => match deploy_stack(state, stored, stack, commit, set, now) {
                 Ok(changes) if changes.is_empty() => {}
                 Ok(changes) => return proposal(state, sync, changes),
                 Err(Rejection::NotFound(why) | Rejection::Conflict(why)) => {
                     blocked.push((name, Blocker::Unavailable(why)))
+                }
+                // What it lacks may be about to become free.
+                Err(error @ (Rejection::FailedPrecondition(_) | Rejection::AlreadyExists(_)))
+                    if pruning::is_pruning(state, stored, name) =>
+                {
+                    blocked.push((name, Blocker::Unavailable(error.to_string())))
                 }
                 Err(error) => blocked.push((name, Blocker::Invalid(error.to_string()))),
             },
@@ -121,15 +127,23 @@ fn deploy_stack(
     state: &State,
     sync: &GitSync,
     stack: &mut SyncedStack,
-    commit: &str,
+    head: &Commit,
     set: &DeclaredSet,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
+    let commit = head.id.as_str();
     let set = DeclaredSet { origin: sync.spec.origin(commit), prune: sync.spec.prune, ..set.clone() };
     let matches =
         |number| state.release(&set.owner, number).is_some_and(|it| matches_release(state, &set, it));
     // A commit to other files neither overwrites a manual fix nor repeats a failed deployment.
     if matches(stack.release) {
+        let last = state.releases_of(&set.owner).pop().filter(|it| it.rollback_to == Some(stack.release));
+        if let Some(rollback) = last.filter(|it| it.outcome == Some(ReleaseOutcome::Failed)) {
+            return Err(Rejection::Conflict(format!(
+                "the rollback to these files has failed: {}",
+                rollback.reason
+            )));
+        }
         let progress = if stack.deadline.is_some() { SyncState::Deploying } else { SyncState::Synced };
         let is_ongoing = (stack.state, progress) == (SyncState::Deploying, SyncState::Deploying);
         let message = if is_ongoing { stack.message.clone() } else { String::new() };
@@ -147,7 +161,7 @@ fn deploy_stack(
     if stack.failed_commits.iter().any(|failed| failed == commit) {
         return Err(Rejection::FailedPrecondition("this commit has failed before".into()));
     }
-    let mut changes = pruning::admit_set(state, sync, &set, now)?;
+    let mut changes = pruning::admit_set(state, sync, head, &set, now)?;
     if !changes.iter().any(|change| matches!(change, Change::AddRelease(_))) {
         // The commit repeats a manual change. Drift correction and rollbacks need a release that includes it.
         let release = Release { author: sync.identity().to_string(), ..record_unchanged(state, &set, now) };

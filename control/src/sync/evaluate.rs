@@ -3,7 +3,7 @@
 use super::verdict::{Verdict, judge};
 use super::{admit, proposal, pruning, sanitize};
 use crate::admission::{Rejection, Request, SyncAction, drifted_objects};
-use crate::model::{GitSync, Release, SyncDeadline, SyncState, SyncedStack, short_commit};
+use crate::model::{GitSync, Release, ReleaseOutcome, SyncDeadline, SyncState, SyncedStack, short_commit};
 use crate::orchestrator::format_seconds;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
@@ -94,7 +94,18 @@ impl Evaluation<'_> {
         match &verdict {
             Verdict::Canary(text) | Verdict::Undecided(text) => message.clone_from(text),
             Verdict::Succeeded => match self.prune(release) {
-                Ok(changes) => removals = Some(changes),
+                Ok(mut changes) => {
+                    // After a restart or a new secret, the services have still proven the release for later rollbacks.
+                    changes.extend((release.outcome == Some(ReleaseOutcome::Superseded)).then(|| {
+                        Change::SetOutcome {
+                            owner: self.name.to_owned(),
+                            index: release.index,
+                            outcome: ReleaseOutcome::Succeeded,
+                            reason: String::new(),
+                        }
+                    }));
+                    removals = Some(changes);
+                }
                 Err(error) => {
                     message = sanitize(&format!("cannot prune: {error}"));
                     verdict = Verdict::Converging(message.clone());

@@ -1,7 +1,7 @@
 //! Decides what a commit removes, and when.
 
 use super::{Commit, StackSource, admit, needs_stack, sanitize};
-use crate::admission::{Rejection, Request, objects_by_owner};
+use crate::admission::{Done, Rejection, Request, SyncAction, objects_by_owner};
 use crate::model::{DeclaredService, DeclaredSet, GitSync, Mount, PortMode, ServiceSpec, SyncState};
 use crate::state::{Change, State, Transaction};
 use crate::time::Timestamp;
@@ -35,6 +35,10 @@ pub(super) fn remove_stack(
     now: Timestamp,
 ) -> Option<Vec<Change>> {
     let removal = match is_removable(state, stored, name) {
+        true if stored.stacks.get(name).is_some_and(|it| it.good_release == 0) => {
+            let action = SyncAction::Restore { stack: name.to_owned(), release: 0 };
+            admit(state, stored, &Request::ChangeSync { name: stored.name.clone(), action }, now)
+        }
         true => admit(state, stored, &Request::RemoveSet { owner: name.to_owned() }, now),
         false => Ok(Vec::new()),
     };
@@ -81,16 +85,17 @@ pub(super) fn is_in_the_way(
     let old = objects_by_owner(state).remove(name).unwrap_or_default().services;
     commit.stacks.iter().filter(is_replacement).filter_map(|it| it.set.as_ref()).any(|set| {
         let fits = |state| admit(state, sync, &Request::ApplySet(set.clone()), now).is_ok();
-        fits(&without) && (!fits(state) || old.iter().any(|it| competes(&it.spec, set)))
+        fits(&without) && (!fits(state) || old.iter().any(|it| competes(&it.spec, &set.services)))
     })
 }
 
 /// Admits a commit's set. The running tasks may need what the set omits, and a rollback cannot bring back a value that
 /// was set by hand. So its release only lists the removals, and [`evaluate`](super::evaluate) makes them once it has
-/// succeeded. Services go at once only if new ones need their ports, routes or volumes.
+/// succeeded. Services go at once only if others need their ports, routes or volumes.
 pub(super) fn admit_set(
     state: &State,
     sync: &GitSync,
+    commit: &Commit,
     set: &DeclaredSet,
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
@@ -98,22 +103,35 @@ pub(super) fn admit_set(
     if !set.prune {
         return Ok(pruning);
     }
-    let mut removed = pruning.iter().filter_map(|change| match change {
+    let removed = Vec::from_iter(pruning.iter().filter_map(|change| match change {
         Change::RemoveService { service, .. } => Some(&state.service(*service)?.spec),
         _ => None,
+    }));
+    let others = || commit.stacks.iter().filter_map(|it| it.set.as_ref()).filter(|it| it.owner != set.owner);
+    let is_new = |it: &&DeclaredService| state.service_by_name(&it.spec.name).is_none();
+    let new = || set.services.iter().filter(is_new).chain(others().flat_map(|it| &it.services));
+    let needed = |what: String| Err(Rejection::FailedPrecondition(what));
+    let deferred =
+        match removed.iter().find(|it| !set.cron_jobs.contains_key(&it.name) && competes(it, new())) {
+            Some(old) => {
+                needed(format!("a new service needs a volume, path or host port of service {}", old.name))
+            }
+            None => admit(state, sync, &Request::ApplySet(DeclaredSet { prune: false, ..set.clone() }), now),
+        };
+    let deferred = deferred.and_then(|changes| {
+        let states = (!removed.is_empty())
+            .then(|| state_after(state, &pruning, now).zip(state_after(state, &changes, now)));
+        let Some((pruned, kept)) = states.flatten() else { return Ok(changes) };
+        let mut waiting = others().filter(|it| needs_stack(sync, &it.owner, &commit.id));
+        let fits =
+            |state, set: &DeclaredSet| admit(state, sync, &Request::ApplySet(set.clone()), now).is_ok();
+        match waiting.find(|it| !fits(&kept, it) && fits(&pruned, it)) {
+            Some(other) => {
+                needed(format!("stack {} needs a port or route of a removed service", other.owner))
+            }
+            None => Ok(changes),
+        }
     });
-    let is_new = |it: &DeclaredService| state.service_by_name(&it.spec.name).is_none();
-    let new = DeclaredSet {
-        services: set.services.iter().filter(|it| is_new(it)).cloned().collect(),
-        ..DeclaredSet::default()
-    };
-    let deferred = match removed.find(|it| !set.cron_jobs.contains_key(&it.name) && competes(it, &new)) {
-        Some(old) => Err(Rejection::FailedPrecondition(format!(
-            "a new service needs a volume, path or host port of service {}",
-            old.name
-        ))),
-        None => admit(state, sync, &Request::ApplySet(DeclaredSet { prune: false, ..set.clone() }), now),
-    };
     match deferred {
         Ok(mut changes) => {
             let is_release = |change: &Change| matches!(change, Change::AddRelease(_));
@@ -134,12 +152,21 @@ pub(super) fn admit_set(
     }
 }
 
-/// Whether a service of the set would write to the data of an old one, or listen on its host ports.
-fn competes(old: &ServiceSpec, set: &DeclaredSet) -> bool {
+/// Whether another stack of a sync is about to remove services.
+pub(super) fn is_pruning(state: &State, sync: &GitSync, except: &str) -> bool {
+    let deploying =
+        sync.stacks.iter().filter(|(name, it)| *name != except && !it.paused && it.deadline.is_some());
+    let mut changes =
+        deploying.filter_map(|(name, it)| state.release(name, it.release)).flat_map(|it| &it.changes);
+    changes.any(|(object, done)| object.starts_with("service ") && done == Done::Removed.word())
+}
+
+/// Whether a new service would write to the data of an old one, or listen on its host ports.
+fn competes<'a>(old: &ServiceSpec, new: impl IntoIterator<Item = &'a DeclaredService>) -> bool {
     let uses_host_ports = |spec: &ServiceSpec| {
         spec.task.is_on_host() || spec.endpoint.ports.iter().any(|it| it.mode == PortMode::Host)
     };
-    set.services.iter().map(|it| &it.spec).any(|new| {
+    new.into_iter().map(|it| &it.spec).any(|new| {
         let is_shared = |path| new.task.mounts().any(|it| it.writable_data_path() == Some(path));
         may_share_volume(&old.task, &new.task)
             || old.task.mounts().filter_map(Mount::writable_data_path).any(is_shared)

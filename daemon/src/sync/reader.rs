@@ -86,7 +86,14 @@ impl Reader {
             Some(commit) => commit,
             None => self.sources.fetch(&key.remote, head, &key.allowed_signers).await?,
         };
-        let stacks = self.sources.discover(&commit, &layout(sync)).await?;
+        let state = self.cluster.state();
+        let known = state.sync(&sync.name).into_iter().flat_map(|it| it.stacks.values());
+        let deployed = known
+            .filter(|it| !it.paused && !it.applied_commit.is_empty())
+            .map(|it| it.path.clone())
+            .collect();
+        drop(state);
+        let stacks = self.sources.discover(&commit, &Layout { deployed, ..layout(sync) }).await?;
         if stacks.len() > STACKS_MAX {
             let message =
                 format!("the repository has more than {STACKS_MAX} stacks; select some with --path");
@@ -199,5 +206,6 @@ fn layout(GitSync { spec, .. }: &GitSync) -> Layout {
         files: spec.files.clone(),
         env_files: spec.env_files.clone(),
         profiles: spec.profiles.clone(),
+        deployed: Vec::new(),
     }
 }

@@ -15,6 +15,8 @@ pub struct Layout {
     pub env_files: Vec<String>,
     /// The Compose profiles to enable.
     pub profiles: Vec<String>,
+    /// The directories of the stacks that are deployed.
+    pub deployed: Vec<String>,
 }
 
 /// A directory that holds a stack.

@@ -1,6 +1,6 @@
 //! Compares releases with new sets and with the running objects, for syncs.
 
-use super::super::{AdmissionResult, Rejection, autoscale, references};
+use super::super::{AdmissionResult, Rejection, autoscale, references, uploads};
 use super::{DependencyGating, Done, OwnedObjects, object_outcomes, plan_changes, plan_release, release};
 use crate::model::{ContentSpec, DeclaredSet, Release, Service, ServiceSpec};
 use crate::state::{Change, State};
@@ -105,6 +105,7 @@ pub(in crate::admission) fn prune(
 pub(in crate::admission) fn roll_back(state: &State, release: &Release, now: Timestamp) -> AdmissionResult {
     let mut set = super::rollback_set(state, release);
     for service in &mut set.services {
+        uploads::keep_container_files(state, &mut service.spec);
         // New data would run a job again.
         let job = state.service_by_name(&service.spec.name).filter(|it| it.spec.mode.is_job());
         let containers = &mut Arc::make_mut(&mut service.spec.task).containers;
@@ -118,6 +119,21 @@ pub(in crate::admission) fn roll_back(state: &State, release: &Release, now: Tim
         }
     }
     plan_release(state, &set, Some(release.number), DependencyGating::NewServices, now)
+}
+
+/// Removes a stack that has never run, and hands back the objects that it has adopted.
+pub(in crate::admission) fn abandon(
+    state: &State,
+    owner: &str,
+    now: Timestamp,
+) -> Result<Vec<Change>, Rejection> {
+    let empty = DeclaredSet { owner: owner.to_owned(), ..DeclaredSet::default() };
+    let mut owned = OwnedObjects::for_owner(state, owner).only_declared();
+    let adopted = super::adoption::take(state, &empty, 0, &mut owned);
+    let (mut changes, _) = plan_changes(state, &empty, &owned, &adopted, now)?;
+    super::super::strategy::skip_canaries(state, &mut changes, &BTreeSet::new());
+    changes.push(Change::DropReleases { owner: owner.to_owned() });
+    Ok(changes)
 }
 
 /// Applies a release again. Unlike a rollback, this removes nothing and keeps rotated secrets.

@@ -16,7 +16,11 @@ pub(super) fn without_rejected<'a, 'b>(
     let Some(content) = state.content_by_name(spec.kind, &spec.name) else { return releases };
     let is_rejected = |declared: &ContentSpec| {
         (declared.kind, &declared.name) == (spec.kind, &spec.name)
-            && content.rejected_payloads().any(|it| state.has_same_data(it, declared.payload))
+            && content
+                .versions
+                .values()
+                .rfind(|it| state.has_same_data(it.payload, declared.payload))
+                .is_some_and(|it| it.rejected)
     };
     let last = releases.iter().rposition(|it| {
         it.outcome == Some(ReleaseOutcome::Succeeded) || !it.set.contents.iter().any(is_rejected)

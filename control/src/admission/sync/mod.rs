@@ -38,7 +38,7 @@ pub enum SyncAction {
     Rollback { to: String },
     /// Revert the manual changes to a stack.
     RevertDrift { stack: String },
-    /// Return a stack whose deployment has failed to an earlier release.
+    /// Return a stack whose deployment has failed to an earlier release; with 0, to the time before its first.
     Restore { stack: String, release: u64 },
     /// Remove what a stack's release has left in place until its success.
     Prune { stack: String, release: u64 },
@@ -159,6 +159,9 @@ pub(super) fn change(state: &State, name: &str, action: &SyncAction, now: Timest
                 changes = set::synced::restore(state, release, now)?.0;
                 record.clear_drift();
             }
+        }
+        SyncAction::Restore { stack, release: 0 } if sync.stacks.contains_key(stack) => {
+            changes = set::synced::abandon(state, stack, now)?;
         }
         SyncAction::Restore { stack, release } if sync.stacks.contains_key(stack) => {
             changes = set::synced::roll_back(state, set::find_release(state, stack, Some(*release))?, now)?.0;

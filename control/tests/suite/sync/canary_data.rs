@@ -265,3 +265,24 @@ fn a_service_without_a_canary_is_reported_until_it_drops_rejected_data() {
     assert_eq!(ops.push_key("web=v1 db=v1", "c").crash(true).run(60).data(), "a: aaaa");
     assert!(!is_reported(&ops));
 }
+
+#[test]
+fn a_rotation_after_rejected_data_outlives_the_next_commit() {
+    let mut ops = Ops::with_key("web=v1");
+    ops.push_key("web=v1", "b").crash(true).run(30).push_key("web=v1", "a").update_key("c").promote().run(60);
+    assert_eq!(ops.push_key("web=v2", "a").promote().run(60).assert("synced", "v2", "").data(), "c: cc");
+}
+
+#[test]
+fn a_release_whose_canary_got_a_new_secret_is_a_target_for_rollbacks() {
+    let mut ops = Ops::with_key("web=v1");
+    ops.push_key("web=v2", "a").update_key("b").promote().run(60).push_key("web=v3", "a").promote().run(60);
+    assert_eq!(ops.roll_back().run(60).assert("held", "v2", "").data(), "b: bb");
+}
+
+#[test]
+fn renaming_a_stack_with_a_manual_value_needs_confirmation() {
+    let mut ops = Ops::with_key("web=v1");
+    ops.update_key("b").promote().run(60).push(&[stack("store", "web=v1")]);
+    assert!(ops.sync().confirmation.contains("set by hand for secret key"), "{}", ops.sync().confirmation);
+}

@@ -231,3 +231,44 @@ fn a_rollback_after_a_removal_leaves_other_stacks_alone() {
     let error = ops.world.submit(&Request::ChangeSync { name: "ops".into(), action }).unwrap_err();
     assert!(error.to_string().contains("removed a stack"), "{error}");
 }
+
+#[test]
+fn a_service_moves_to_another_stack_with_its_route() {
+    let routed = |name| {
+        let mut set = set(name, "web=v1 other=v2");
+        set.services[0].spec.endpoint.http.push("shop.test".parse().unwrap());
+        StackSource::new(name, set)
+    };
+    for (from, to) in [("blog", "news"), ("news", "blog")] {
+        let mut ops = Ops::new(&[routed(from), stack(to, "other=v1")]);
+        let mut stacks = [stack(from, "other=v1 added=v1"), routed(to)];
+        stacks.sort_by_key(|it| it.name.clone());
+        let names = names(ops.push(&stacks));
+        assert!(names.contains(&format!("{to}_web")) && !names.contains(&format!("{from}_web")), "{names}");
+    }
+}
+
+#[test]
+fn moving_a_service_to_empty_volumes_needs_confirmation() {
+    for (volume, asks) in [("news_data", true), ("blog_data", false)] {
+        let mut ops =
+            Ops::new(&[with_volume(stack("blog", "db=v1 web=v1"), "blog_data"), stack("news", "web=v1")]);
+        ops.push(&[stack("blog", "web=v1"), with_volume(stack("news", "db=v1 web=v1"), volume)]);
+        assert_eq!(ops.sync().confirmation.contains("`name: blog_data`"), asks);
+        assert_eq!(names(&ops).contains("blog_db"), asks);
+    }
+}
+
+#[test]
+fn reverting_a_new_stack_that_failed_hands_back_what_it_adopted() {
+    let mut ops = Ops::new(&[stack("blog", "web=v1")]);
+    ops.submit(&Request::CreateService { spec: spec("shop_web", 2, "v1"), networks: Vec::new() }).run(10);
+    ops.push(&[stack("blog", "web=v1"), stack("shop", "web=broken")]).run(60).assert(
+        "failed",
+        "broken",
+        "no good release",
+    );
+    ops.push(&[stack("blog", "web=v1")]).run(60);
+    assert_eq!((&*ops.web().spec.task.containers[0].image, &ops.web().declaration), ("v1", &None));
+    assert!(ops.world.state.releases_of("shop").is_empty());
+}
