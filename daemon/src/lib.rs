@@ -25,7 +25,6 @@ mod host_certificates;
 pub mod identity;
 pub mod idle_memory;
 mod image_namespace;
-mod interpreted_secrets;
 pub mod machine;
 pub mod machine_load;
 pub mod manager;

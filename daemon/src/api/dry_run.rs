@@ -334,7 +334,7 @@ async fn run_simulation(
     let played = crate::background::spawn_blocking(move || {
         let (state, now) = (&decision_inputs.state, decision_inputs.now);
         let (changes, _) = admit_as(state, &caller, None, &operation, now)?;
-        crate::interpreted_secrets::check(state, &changes, now)?;
+        crate::manager::interpreted_secrets::check(state, &changes, now)?;
         simulate_as(state, &caller, &operation, now)
     })
     .await;

@@ -52,7 +52,7 @@ pub(super) fn all_problems(
         all.extend(
             unusable.iter().map(|(secret, reason)| problems::unusable_certificate_problem(secret, reason)),
         );
-        all.extend(crate::interpreted_secrets::problems(state));
+        all.extend(crate::manager::interpreted_secrets::problems(state));
         match member.manager().filter(|_| !caller.sees_everything()) {
             None => all.extend(problems::route_problems(state, &usable, clock::now())),
             // Routes depend on the middlewares, ports and certificates of other namespaces.

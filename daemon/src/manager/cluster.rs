@@ -256,7 +256,7 @@ impl Cluster {
                 if changes.is_empty() {
                     return Ok((response, state.applied_index()));
                 }
-                crate::interpreted_secrets::check(&state, &changes, now)?;
+                super::interpreted_secrets::check(&state, &changes, now)?;
                 if changes.iter().any(Change::creates_object) {
                     if numbers.is_none() {
                         // Releases one lock before waiting for the other, so that there is no deadlock.

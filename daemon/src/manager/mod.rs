@@ -9,6 +9,7 @@ pub mod deltas;
 pub mod dispatcher;
 mod host_reports;
 pub mod internal_ca;
+pub(crate) mod interpreted_secrets;
 mod keep_alive;
 pub mod leader;
 mod leader_hint;

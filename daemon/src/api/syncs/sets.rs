@@ -56,7 +56,7 @@ impl SetChecks for Control {
         let now = clock::cluster_time_after(state.cluster_time());
         let admitted = admit_as(&state, control.caller(), None, &request, now);
         let (changes, _) = admitted.map_err(|error| Blocker::Unavailable(error.to_string()))?;
-        crate::interpreted_secrets::check(&state, &changes, now)
+        crate::manager::interpreted_secrets::check(&state, &changes, now)
             .map_err(|error| Blocker::Invalid(error.to_string()))?;
         control.check_uploads(&state, &request).await.map_err(blocker)
     }

@@ -1,8 +1,8 @@
 //! Parses the secrets that rswarm itself reads, with the same code that later uses them.
 
+use super::certificates::decode_external_account_key;
+use super::internal_ca::InternalRootCa;
 use crate::host_certificates;
-use crate::manager::certificates::decode_external_account_key;
-use crate::manager::internal_ca::InternalRootCa;
 use instant_acme::AccountCredentials;
 use rswarm_containers::image::Credentials;
 use rswarm_control::admission::Rejection;
