@@ -89,7 +89,16 @@ impl Dir {
 
     /// Unlocks the directory. Afterwards only temporary files may be written to it.
     pub(crate) fn release(&self) {
-        self.lock.lock().expect("nothing panics while it holds this lock").take();
+        // Closing is not enough, because a child process shares the lock between its fork and its exec.
+        if let Some(file) = self.lock.lock().expect("nothing panics while it holds this lock").take() {
+            let _ = file.unlock();
+        }
+    }
+}
+
+impl Drop for Dir {
+    fn drop(&mut self) {
+        self.release();
     }
 }
 
