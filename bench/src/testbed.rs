@@ -16,6 +16,8 @@ use tonic::Code;
 
 /// How long the cluster may take to recover, a service to run, and the like.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long the removal of a service may take, which can have thousands of tasks.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long one status call may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two status calls while waiting outside of measurements.
@@ -230,7 +232,7 @@ impl Testbed {
             while progress.message().await.context("cannot watch a service")?.is_some() {}
             Ok(())
         };
-        with_timeout(WAIT_TIMEOUT, retry_while_unavailable(remove)).await
+        with_timeout(REMOVAL_TIMEOUT, retry_while_unavailable(remove)).await
     }
 
     /// Changes a service's replicas, and waits until they run.

@@ -301,9 +301,10 @@ impl SessionProgress {
         if tokio::time::timeout_at(since + ACK_TIMEOUT, wait).await.is_ok() {
             return;
         }
-        while since.elapsed() < LIVE_NODE_ACK_TIMEOUT
-            && self.lagging_nodes(index).into_iter().any(&is_responsive)
-        {
+        // Every session may poll this, so it must not list all lagging nodes.
+        let is_awaited =
+            || self.lock().busy.range(..(index, NodeId(0))).any(|(_, node)| is_responsive(*node));
+        while since.elapsed() < LIVE_NODE_ACK_TIMEOUT && is_awaited() {
             if tokio::time::timeout(POLL_INTERVAL, settled.wait_for(|settled| *settled >= index))
                 .await
                 .is_ok()
