@@ -295,7 +295,7 @@ mod tests {
         assert!(session_state.take_deferred_stops().is_none());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn all_deltas_some_deltas_and_snapshots_yield_the_same_table() {
         let mut bed = Testbed::new();
         let tables = DeltaPublisher::new(Arc::new(bed.state.clone()));
@@ -306,6 +306,7 @@ mod tests {
         let mut whole = None;
         let mut sizes = Vec::new();
         for round in 0..100 {
+            tokio::time::advance(std::time::Duration::from_secs(1)).await;
             let last = Arc::new(bed.state.clone());
             bed.run(&format!("web{round}"), 2);
             tables

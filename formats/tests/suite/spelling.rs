@@ -46,7 +46,7 @@ fn submit(request: &Json, before: Option<&ServiceSpec>) -> ServiceSpec {
 
 fn returned(spec: &ServiceSpec, with_defaults: bool) -> Json {
     let any = Service::sample().new_tree(&mut TestRunner::deterministic()).expect("a service").current();
-    let service = Service { spec: spec.clone(), ..any };
+    let service = Service { spec: spec.clone(), autoscale: None, ..any };
     let view = ClientView { with_defaults, default_network: Some(DEFAULT_NETWORK), ..ClientView::default() };
     let json = Value::from(spelling::render_service(&service, view, |_, at| at.to_string())).to_json();
     serde_json::from_str::<Json>(&json).expect("it is JSON")["Spec"].take()

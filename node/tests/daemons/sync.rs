@@ -82,7 +82,7 @@ fn commits_are_deployed_rolled_back_and_pruned() {
     run(node, "sync now stacks").rejected(1, &["apps"]);
     assert_eq!(ok("service ls --format {{.Name}}"), "shop_web\n");
     assert!(ok("volume ls").contains("blog_data"));
-    until(node, "audit", &["stacks", "stack.rollback"]);
+    until(node, "audit", &["stacks", "sync.rollback"]);
     assert!(![ok("sync inspect stacks"), ok("audit"), node.log()].concat().contains("hunter"));
     ok("sync rm --with-stacks stacks");
     assert_eq!(ok("sync ls -q") + &ok("service ls -q"), "");

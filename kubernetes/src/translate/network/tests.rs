@@ -100,7 +100,7 @@ fn a_route_without_a_backend_keeps_its_path() {
         let body = format!(
             "spec: {{rules: [{{host: a.test, http: {{paths: [{{path: /admin, pathType: Prefix, backend: {{service: {{{backend}}}}}}}]}}}}]}}"
         );
-        check("networking.k8s.io/v1", "Ingress", &body, "x_ingress: a.test/admin=80");
+        check("networking.k8s.io/v1", "Ingress", &body, "x_ingress: a.test/admin");
     }
 }
 
