@@ -299,7 +299,7 @@ impl Session {
                     (connect_timeout, backoff) = (CONNECT_TIMEOUT.start, RECONNECT_BACKOFF.start);
                     continue;
                 }
-                ended = self.run_session(&manager, connect_timeout, &mut timing) => ended,
+                ended = self.run_session(&manager, connect_timeout.max(timing.connect_timeout()), &mut timing) => ended,
             };
             self.record_attempt(&manager.node, &ended);
             let held = began.elapsed() > LEADER_TIMEOUT.start;
@@ -327,6 +327,7 @@ impl Session {
                 Ok(SessionOutcome::Superseded(_)) => tracing::info!("session replaced by a newer one"),
                 Err(error) => {
                     tracing::info!(manager = %manager.addr, error = format!("{error:#}"), "session ended");
+                    timing.record_failure(began.elapsed());
                     self.forget_leader(&manager.node);
                     failed = Some((manager.node, Instant::now()));
                     connect_timeout = (connect_timeout * 2).min(CONNECT_TIMEOUT.end);
@@ -335,7 +336,7 @@ impl Session {
             if held {
                 (connect_timeout, backoff) = (CONNECT_TIMEOUT.start, RECONNECT_BACKOFF.start);
             }
-            let jitter = timing.jitter(backoff, rswarm_proto::secret::random_bytes::<1>()[0]);
+            let jitter = timing.jitter(rswarm_proto::secret::random_bytes::<1>()[0]);
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(backoff.saturating_sub(began.elapsed()) + jitter) => {}

@@ -11,6 +11,9 @@ pub(super) const LEADER_TIMEOUT: Range<Duration> = Duration::from_millis(1500)..
 const SLOW_LEADER_TIMEOUT_MAX: Duration = Duration::from_secs(15);
 /// The bounds of the exponential backoff between attempts.
 pub(super) const RECONNECT_BACKOFF: Range<Duration> = Duration::from_millis(50)..Duration::from_millis(500);
+const JITTER_MAX: Duration = Duration::from_secs(30);
+/// The number of timeouts after which no delay grows any further.
+const TIMEOUTS_MAX: u32 = 7;
 
 /// What a node has learned about its leaders, across sessions.
 pub(super) struct SessionTiming {
@@ -18,18 +21,20 @@ pub(super) struct SessionTiming {
     interval: Duration,
     /// The longest recent time without a message from the leader; decays with each heartbeat.
     longest_gap: Duration,
+    /// The number of timeouts since the last reply, in a large cluster.
+    timeouts: u32,
 }
 
 impl Default for SessionTiming {
     fn default() -> Self {
-        Self { interval: HEARTBEAT_INTERVAL, longest_gap: Duration::ZERO }
+        Self { interval: HEARTBEAT_INTERVAL, longest_gap: Duration::ZERO, timeouts: 0 }
     }
 }
 
 impl SessionTiming {
     /// Records the leader's reply to a heartbeat, and returns the interval for the next ones.
     pub(super) fn record_reply(&mut self, requested: Duration) -> Duration {
-        self.longest_gap = self.longest_gap.mul_f32(0.9);
+        (self.longest_gap, self.timeouts) = (self.longest_gap.mul_f32(0.9), 0);
         self.interval = requested.clamp(HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_MAX);
         self.interval
     }
@@ -49,10 +54,23 @@ impl SessionTiming {
         }
     }
 
-    /// A random delay that spreads the attempts of a large cluster's nodes. It grows with their `backoff`.
-    pub(super) fn jitter(&self, backoff: Duration, random: u8) -> Duration {
-        let factor = backoff.div_duration_f32(RECONNECT_BACKOFF.start);
-        (self.interval - HEARTBEAT_INTERVAL).mul_f32(factor * f32::from(random) / 255.0)
+    /// Records a session or an attempt that has failed after this time. A quick failure is no sign of overload.
+    pub(super) fn record_failure(&mut self, after: Duration) {
+        if self.interval > HEARTBEAT_INTERVAL && after >= RECONNECT_BACKOFF.end {
+            self.timeouts = (self.timeouts + 1).min(TIMEOUTS_MAX);
+        }
+    }
+
+    /// The shortest timeout for the next attempt. An attempt that is given up too early has cost the leader in vain.
+    pub(super) fn connect_timeout(&self) -> Duration {
+        (LEADER_TIMEOUT.end * self.timeouts.saturating_sub(1)).min(SLOW_LEADER_TIMEOUT_MAX)
+    }
+
+    /// A random delay that spreads the attempts of a large cluster's nodes. Its range doubles with each timeout, until
+    /// they arrive no faster than the managers handle them.
+    pub(super) fn jitter(&self, random: u8) -> Duration {
+        let range = (self.interval - HEARTBEAT_INTERVAL) * (1 << self.timeouts);
+        range.min(JITTER_MAX) * u32::from(random) / 255
     }
 }
 
@@ -61,12 +79,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_large_cluster_backs_off_after_timeouts_until_the_next_reply() {
+        let (mut timing, interval) = (SessionTiming::default(), Duration::from_millis(500));
+        let delays = |it: &SessionTiming| (it.connect_timeout().as_secs(), it.jitter(u8::MAX).as_secs());
+        timing.record_reply(interval);
+        (0..20).for_each(|_| timing.record_failure(Duration::ZERO));
+        assert_eq!(delays(&timing), (0, 0));
+        (0..20).for_each(|_| timing.record_failure(Duration::from_secs(2)));
+        assert_eq!(delays(&timing), (15, 30));
+        timing.record_reply(interval);
+        assert_eq!(delays(&timing), (0, 0));
+    }
+
+    #[test]
     fn only_large_clusters_wait_for_a_slow_leader_and_spread_their_attempts() {
         for (interval_ms, calm_ms, slow_ms, jitter_ms) in [(250, 1_500, 1_500, 0), (1_000, 2_500, 6_500, 750)]
         {
             let (mut timing, interval) = (SessionTiming::default(), Duration::from_millis(interval_ms));
             timing.record_reply(interval);
-            assert_eq!(timing.jitter(RECONNECT_BACKOFF.start, u8::MAX).as_millis(), jitter_ms);
+            assert_eq!(timing.jitter(u8::MAX).as_millis(), jitter_ms);
             timing.record_gap(Duration::from_secs(2));
             assert_eq!(timing.leader_timeout().as_millis(), slow_ms);
             for _ in 0..10 {
