@@ -46,7 +46,7 @@ fn a_daemon_resolves_names_without_loading_nss_modules() {
         daemon.spawn()
     };
     node.child = Some(sandbox.netns.run(spawn_daemon).expect("the namespace").expect("the binary runs"));
-    node.until("its daemon responds", |node| node.rswarm(&["version"]).code == 0);
+    node.wait_for_daemon();
 
     for image in ["registry.test/app:1", "registry.test:5000/app:1"] {
         node.rswarm(&["image", "pull", image]).rejected(1, &["registry.test"]);

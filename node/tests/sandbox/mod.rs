@@ -213,6 +213,11 @@ impl Node<'_> {
         let child =
             self.sandbox.netns.run(|| command.spawn()).expect("the namespace").expect("the binary runs");
         self.child = Some(child);
+        self.wait_for_daemon();
+    }
+
+    /// Waits until the daemon serves its socket. `version` alone would also succeed without a daemon.
+    pub fn wait_for_daemon(&mut self) {
         self.until("its daemon responds", |node| {
             node.socket_exists()
                 && std::os::unix::net::UnixStream::connect(node.socket()).is_ok()
