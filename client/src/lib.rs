@@ -215,14 +215,14 @@ impl Client {
         Box::pin(async move {
             let mut response = self.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
             // The response may come from another node, in which case it contains that node's ID.
-            response.self_id = self.status().await?.node_id;
+            response.self_id = self.brief_status().await?.node_id;
             Ok(response)
         })
     }
 
     /// Resolves `self` to the local node's ID. Any other name is returned unchanged.
     pub async fn resolve_node_name(&mut self, name: &str) -> Result<String> {
-        Ok(if name == "self" { self.status().await?.node_id } else { name.to_owned() })
+        Ok(if name == "self" { self.brief_status().await?.node_id } else { name.to_owned() })
     }
 
     /// The services with these names, or all services.
