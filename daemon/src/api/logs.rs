@@ -1,6 +1,7 @@
 //! Log lines of a task or of a whole service, read from the nodes that have them and merged by time.
 
 mod matches;
+mod resume;
 pub mod search;
 pub mod selection;
 mod sorter;
@@ -8,21 +9,18 @@ mod sorter;
 use crate::manager::cluster::StateView;
 use crate::rpc::Sink;
 use crate::rpc::dial::{Dialer, Purpose};
+use resume::Cursor;
 use rswarm_control::ids::{NodeId, ServiceId, TaskId};
 use rswarm_control::model::{Observed, Task, split_container_name};
 use rswarm_control::state::State;
 use rswarm_proto::v1 as pb;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
 /// How many lines of a task are buffered for merging.
 const LINE_BUFFER: usize = 256;
-/// How long and how often a followed log is requested again, which covers a restart of its node's daemon.
-const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
-const RESUME_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The note for a worker that requests the logs of a service with tasks on other nodes.
 const OMITTED_NOTE: &str = "logs of tasks on other nodes are omitted, because a worker can only read the logs of its own \
@@ -162,7 +160,14 @@ pub async fn collect(
     for source in sources {
         let (sender, receiver) = mpsc::channel(LINE_BUFFER);
         let Some(node_request) = node_request(&source.task, request.tail) else { continue };
-        crate::background::spawn(read(source, node_request, dialer.clone(), sender));
+        crate::background::spawn(read(
+            view.clone(),
+            wanted.target,
+            source,
+            node_request,
+            dialer.clone(),
+            sender,
+        ));
         streams.push(receiver);
     }
     merge(streams, sink).await;
@@ -191,7 +196,14 @@ async fn follow_logs(
         for source in sources {
             if followed.insert(source.task.id) {
                 let Some(node_request) = node_request(&source.task, !first) else { continue };
-                crate::background::spawn(read(source, node_request, dialer.clone(), sink.clone()));
+                crate::background::spawn(read(
+                    view.clone(),
+                    wanted.target,
+                    source,
+                    node_request,
+                    dialer.clone(),
+                    sink.clone(),
+                ));
             }
         }
         first = false;
@@ -233,56 +245,64 @@ async fn merge(mut streams: Vec<mpsc::Receiver<Result<pb::LogLine, Status>>>, si
 }
 
 /// Reads the lines of one task. If the request to its node fails, sends a note; other tasks are not affected. A
-/// followed log continues where it broke off, if the node returns in time.
+/// followed log continues where it broke off, and fails if it has to end without the node's lines.
 async fn read(
+    view: StateView,
+    target: LogTarget,
     source: LogSource,
-    mut request: pb::TaskLogsRequest,
+    request: pb::TaskLogsRequest,
     dialer: Arc<Dialer>,
     sink: Sink<pb::LogLine>,
 ) {
-    // The time of the last line that was sent, and the number of lines with that time.
-    let (mut last, mut failed_at) = ((0, 0_u64), None::<Instant>);
-    loop {
-        let mut sent = last;
-        let attempt = async {
-            let channel = dialer.probed_channel(&source.node, &source.addr, Purpose::Calls).await;
-            let channel = channel.map_err(|error| Status::unavailable(format!("{error:#}")))?;
-            let mut lines =
-                pb::agent_client::AgentClient::new(channel).task_logs(request.clone()).await?.into_inner();
-            failed_at = None;
-            while let Some(pb::TaskLogLine { at_ns, stderr, line, partial }) = lines.message().await? {
-                if sent.1 > 0 && at_ns <= sent.0 {
-                    sent.1 -= u64::from(at_ns == sent.0);
-                    continue;
-                }
-                (sent.1, last) = (0, (at_ns, if at_ns == last.0 { last.1 + 1 } else { 1 }));
-                if sink
-                    .send(Ok(pb::LogLine { at_ns, stderr, line, partial, ..source.empty_line() }))
-                    .await
-                    .is_err()
-                {
-                    break;
-                }
+    let mut cursor = Cursor::new(request);
+    let note = |note| pb::LogLine { note, ..source.empty_line() };
+    let work = async {
+        let last = loop {
+            let Err(status) = forward(&source, &mut cursor, &dialer, &sink).await else { return };
+            let (task, node) = (source.task.name(), &source.node_name);
+            let message = format!("cannot get the logs of {task} from node {node}: {}", status.message());
+            let is_transient = matches!(
+                status.code(),
+                Code::Unavailable | Code::Internal | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded
+            );
+            if !cursor.request.follow || !is_transient {
+                break Ok(note(message));
             }
-            Ok::<(), Status>(())
+            if !cursor.is_retrying() {
+                let _ = sink.send(Ok(note(format!("{message}; trying again")))).await;
+            }
+            if !cursor.wait_for_retry(&view, &source.task, |state| target.is_over(state)).await {
+                let message =
+                    format!("the log of {task} is incomplete, because node {node} has not returned");
+                let is_over = target.is_over(&view.state()) || cursor.is_past_deadline();
+                break if is_over { Err(Status::data_loss(message)) } else { Ok(note(message)) };
+            }
         };
-        let Err(status) = attempt.await else { return };
-        let is_transient =
-            matches!(status.code(), Code::Unavailable | Code::Internal | Code::Unknown | Code::Cancelled);
-        let resumes =
-            request.follow && is_transient && failed_at.is_none_or(|at| at.elapsed() < RESUME_TIMEOUT);
-        if failed_at.is_none() || !resumes {
-            let (task, node, next) =
-                (source.task.name(), &source.node_name, if resumes { "; trying again" } else { "" });
-            let note = format!("cannot get the logs of {task} from node {node}: {}{next}", status.message());
-            let _ = sink.send(Ok(pb::LogLine { note, ..source.empty_line() })).await;
-        }
-        failed_at.get_or_insert_with(Instant::now);
-        if !resumes || tokio::time::timeout(RESUME_INTERVAL, sink.closed()).await.is_ok() {
-            return;
-        }
-        if last.1 > 0 {
-            (request.tail, request.since_ms) = (-1, (last.0 / 1_000_000) as _);
+        let _ = sink.send(last).await;
+    };
+    tokio::select! {
+        () = sink.closed() => {}
+        () = work => {}
+    }
+}
+
+/// Sends the lines after the cursor.
+async fn forward(
+    source: &LogSource,
+    cursor: &mut Cursor,
+    dialer: &Arc<Dialer>,
+    sink: &Sink<pb::LogLine>,
+) -> Result<(), Status> {
+    let channel = dialer.probed_channel(&source.node, &source.addr, Purpose::Calls).await;
+    let channel = channel.map_err(|error| Status::unavailable(format!("{error:#}")))?;
+    let mut lines =
+        pb::agent_client::AgentClient::new(channel).task_logs(cursor.request.clone()).await?.into_inner();
+    cursor.mark_connected();
+    while let Some(pb::TaskLogLine { at_ns, stderr, line, partial }) = lines.message().await? {
+        let line = pb::LogLine { at_ns, stderr, line, partial, ..source.empty_line() };
+        if cursor.advance(at_ns) && sink.send(Ok(line)).await.is_err() {
+            break;
         }
     }
+    Ok(())
 }

@@ -1,9 +1,49 @@
-//! `rswarm logs --grep` on real daemons.
+//! Searching and following logs on real daemons.
 
 use crate::sandbox::{CommandOutput, Node, Sandbox, cluster};
+use std::fs::{self, File};
+use std::process::{Command, Stdio};
 
 fn run(node: &Node<'_>, line: &str) -> CommandOutput {
     node.rswarm(&Vec::from_iter(line.split(' ')))
+}
+
+#[test]
+fn a_followed_log_resumes_after_a_daemon_restart_and_fails_if_its_node_never_returns() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = cluster(&sandbox, 1, 1);
+    let [manager, worker] = &mut nodes[..] else { panic!("two nodes") };
+    run(manager, "service create --name web --constraint node.role==worker rswarm/demo --print-every 20ms")
+        .success();
+    let names = ["plain", "search"];
+    // The commands exit with the manager's daemon at the latest.
+    let followers = [(names[0], "--tail=all"), (names[1], "--grep=line")].map(|(name, option)| {
+        let output = File::create(sandbox.path(name)).expect("a file");
+        let mut command = Command::new(env!("CARGO_BIN_EXE_rswarm"));
+        command.args(["logs", "--raw", "-f", "web.1", option]).env("RSWARM_SOCKET", manager.socket());
+        command.stdin(Stdio::null()).stdout(output.try_clone().expect("a file")).stderr(output).spawn()
+    });
+    let output = |name: &str| fs::read_to_string(sandbox.path(name)).expect("the output");
+    let wait_for = |what: &str, condition: fn(&str) -> bool| {
+        manager.until(what, |_| names.iter().all(|name| condition(&output(name))));
+    };
+    wait_for("lines arrive", |text| text.contains("line 3 "));
+    worker.stop();
+    wait_for("the outage is noted", |text| text.contains("trying again"));
+    worker.start();
+    wait_for("lines arrive again", |text| text.lines().rev().take(20).all(|it| it.starts_with("line ")));
+    let id = worker.node_id();
+    worker.stop();
+    run(manager, &format!("node rm --force {id}")).success();
+    run(manager, "service rm web").success();
+    wait_for("the loss is reported", |text| text.contains("incomplete"));
+    for (name, follower) in names.into_iter().zip(followers) {
+        let status = follower.and_then(|mut it| it.wait()).expect("the binary runs");
+        let text = output(name);
+        assert_eq!(status.code(), Some(1), "{text}");
+        let numbers = text.lines().filter_map(|it| it.strip_prefix("line ")?.split(' ').next());
+        assert!(numbers.zip(1_u32..).all(|(found, expected)| found == expected.to_string()), "{text}");
+    }
 }
 
 #[test]

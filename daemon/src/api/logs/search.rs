@@ -2,13 +2,15 @@
 //! not be read, the stream ends with an error after all other matches.
 
 use super::matches;
+use super::resume::Cursor;
 use super::selection::{ContainerLog, Selection};
 use super::sorter::Sorter;
 use crate::agent::log_stream::{compile, sleep_past_deadline};
 use crate::manager::cluster::StateView;
 use crate::rpc::dial::{Dialer, Purpose};
 use crate::rpc::{Reply, Sink, stream_from_channel};
-use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
+use futures_util::future::{Either, ready};
+use futures_util::stream::{self, FuturesUnordered, StreamExt as _, TryStreamExt as _};
 use rswarm_containers::executor::LogPattern;
 use rswarm_proto::v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
@@ -150,8 +152,12 @@ impl Search {
             let known = std::mem::replace(&mut seen, logs.iter().map(|log| log.id).collect());
             let (running, exited): (Vec<_>, Vec<_>) =
                 logs.into_iter().filter(|log| !known.contains(&log.id)).partition(is_running);
-            let groups = running.into_iter().map(|log| vec![log]).chain([exited]);
-            readers.extend(groups.filter(|logs| !logs.is_empty()).map(|logs| self.read_all(logs, tail)));
+            for log in running {
+                readers.push(Either::Left(self.follow_log(&view, &selection, log, tail)));
+            }
+            if !exited.is_empty() {
+                readers.push(Either::Right(self.read_all(exited, tail)));
+            }
             tail = None;
             if !selection.can_grow(&state) {
                 break;
@@ -167,6 +173,32 @@ impl Search {
         }
         while readers.next().await.is_some() {}
         Ok(())
+    }
+
+    /// Follows a running container, also across outages of its node.
+    async fn follow_log(
+        &self,
+        view: &StateView,
+        selection: &Selection,
+        log: ContainerLog,
+        tail: Option<u32>,
+    ) {
+        let (source, mut cursor) = (&log.source, self.cursor(&log, tail));
+        let what = format!("cannot search {} on node {}", log.origin.task_name, source.node_name);
+        loop {
+            let result = match self.dialer.probed_channel(&source.node, &source.addr, Purpose::Calls).await {
+                Ok(channel) => self.read_log(channel, &log, &mut cursor).await,
+                Err(error) => Err(format!("{error:#}")),
+            };
+            let Err(reason) = result else { return };
+            if !cursor.is_retrying() {
+                self.send_note(format!("{what}: {reason}; trying again")).await;
+            }
+            if !cursor.wait_for_retry(view, &source.task, |state| !selection.can_grow(state)).await {
+                self.is_incomplete.store(true, Ordering::Relaxed);
+                return self.send_note(format!("{what}: the node has not returned")).await;
+            }
+        }
     }
 
     async fn read_all(&self, logs: Vec<ContainerLog>, tail: Option<u32>) {
@@ -188,8 +220,10 @@ impl Search {
             }
             let channel = self.dialer.probed_channel(&source.node, &source.addr, Purpose::Calls).await;
             let channel = channel.map_err(|error| format!("{error:#}"))?;
-            let reads =
-                stream::iter(0..logs.len()).map(|index| self.read_log(channel.clone(), &logs[index], tail));
+            let reads = stream::iter(0..logs.len()).map(|index| {
+                let (channel, log) = (channel.clone(), &logs[index]);
+                async move { self.read_log(channel, log, &mut self.cursor(log, tail)).await }
+            });
             let mut reads = reads.buffer_unordered(CONCURRENT_LOGS);
             while reads.next().await.transpose()?.is_some() {}
             Ok(())
@@ -200,9 +234,8 @@ impl Search {
         }
     }
 
-    /// Fails only if the node is unreachable.
-    async fn read_log(&self, channel: Channel, log: &ContainerLog, tail: Option<u32>) -> Result<(), String> {
-        let request = pb::TaskLogsRequest {
+    fn cursor(&self, log: &ContainerLog, tail: Option<u32>) -> Cursor {
+        Cursor::new(pb::TaskLogsRequest {
             task_id: log.id.to_string(),
             follow: self.request.follow && log.source.task.is_live(),
             // An older node would count lines instead of matches.
@@ -210,9 +243,22 @@ impl Search {
             since_ms: self.request.since_ms,
             until_ms: self.request.until_ms,
             filter: Some(pb::LogFilter { tail, ..self.filter.clone() }),
-        };
+        })
+    }
+
+    /// Fails only if the node is unreachable.
+    async fn read_log(
+        &self,
+        channel: Channel,
+        log: &ContainerLog,
+        cursor: &mut Cursor,
+    ) -> Result<(), String> {
         let read = async {
-            let response = pb::agent_client::AgentClient::new(channel).task_logs(request).await?;
+            let response =
+                pb::agent_client::AgentClient::new(channel).task_logs(cursor.request.clone()).await?;
+            cursor.mark_connected();
+            let is_new = |line: pb::TaskLogLine| ready(Ok(cursor.advance(line.at_ns).then_some(line)));
+            let response = response.map(move |lines| lines.try_filter_map(is_new));
             matches::forward(response, &self.pattern, &log.origin, &self.output).await
         };
         let Err(status) = read.await else { return Ok(()) };

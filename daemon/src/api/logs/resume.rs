@@ -1,0 +1,97 @@
+//! Continues a followed log after its node was unreachable, without losing or repeating lines.
+
+use crate::manager::cluster::StateView;
+use rswarm_control::model::Task;
+use rswarm_control::state::State;
+use rswarm_proto::v1 as pb;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the end of a log that can no longer grow is requested, which covers a restart of its node's daemon.
+const FINAL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The position in one container's log.
+pub(super) struct Cursor {
+    /// The request for the lines from this position on.
+    pub(super) request: pb::TaskLogsRequest,
+    /// The time of the last line that was sent, and the number of lines with that time.
+    last: (u64, u64),
+    /// How many of those lines the current response has yet to repeat.
+    duplicates: u64,
+    started_at_ms: u64,
+    failed_at: Option<Instant>,
+}
+
+impl Cursor {
+    pub(super) fn new(request: pb::TaskLogsRequest) -> Self {
+        Self { request, last: (0, 0), duplicates: 0, started_at_ms: now_ms(), failed_at: None }
+    }
+
+    /// Records that the node has accepted the request.
+    pub(super) fn mark_connected(&mut self) {
+        (self.failed_at, self.duplicates) = (None, self.last.1);
+    }
+
+    /// Whether the node has been unreachable since an earlier attempt.
+    pub(super) fn is_retrying(&self) -> bool {
+        self.failed_at.is_some()
+    }
+
+    /// Moves past a line, and returns whether it is new.
+    pub(super) fn advance(&mut self, at_ns: u64) -> bool {
+        let (last_ns, count) = self.last;
+        if self.duplicates > 0 && at_ns <= last_ns {
+            self.duplicates -= u64::from(at_ns == last_ns);
+            return false;
+        }
+        (self.duplicates, self.last) = (0, (at_ns, if at_ns == last_ns { count + 1 } else { 1 }));
+        true
+    }
+
+    pub(super) fn is_past_deadline(&self) -> bool {
+        (1..now_ms()).contains(&self.request.until_ms)
+    }
+
+    /// Waits until the next attempt is due, however long the node is down. Returns `false` to give up, which happens
+    /// only once the task is deleted or everything that the client follows `is_over`.
+    pub(super) async fn wait_for_retry(
+        &mut self,
+        view: &StateView,
+        task: &Task,
+        is_over: impl Fn(&State) -> bool,
+    ) -> bool {
+        let failed_at = *self.failed_at.get_or_insert_with(Instant::now);
+        self.update_request();
+        loop {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            let state = view.state();
+            let is_lost = task.node.and_then(|id| state.node(id)).is_none_or(|it| it.status.is_lost());
+            let is_final = state.task(task.id).is_none() || is_over(&state) || self.is_past_deadline();
+            if is_final && (is_lost || failed_at.elapsed() >= FINAL_TIMEOUT) {
+                return false;
+            }
+            if !is_lost {
+                return true;
+            }
+        }
+    }
+
+    fn update_request(&mut self) {
+        let request = &mut self.request;
+        request.since_ms = match self.last {
+            (at_ns, 1..) => at_ns / 1_000_000,
+            // Another empty tail would skip what the task wrote during the outage.
+            _ if request.tail == 0 => request.since_ms.max(self.started_at_ms),
+            _ => return,
+        };
+        request.tail = -1;
+        if let Some(filter) = &mut request.filter {
+            filter.tail = None;
+        }
+    }
+}
+
+/// Log lines carry the system's time, not the cluster's.
+fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
