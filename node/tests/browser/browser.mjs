@@ -14,7 +14,7 @@ export const PHONE = { width: 390, height: 844 };
 
 export const browser = await require('playwright-core').chromium.launch({
   executablePath: await run('sh', ['-c', 'command -v chromium']),
-  args: ['--disable-gpu', '--no-proxy-server', '--disable-background-networking', '--disable-component-update', '--disable-sync', '--no-first-run',
+  args: ['--disable-gpu', '--disable-quic', '--no-proxy-server', '--disable-background-networking', '--disable-component-update', '--disable-sync', '--no-first-run',
     `--host-resolver-rules=MAP *.internal ${nodeAddress}, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1`],
 });
 

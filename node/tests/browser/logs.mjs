@@ -27,6 +27,25 @@ export default {
     await rswarm('service rm once');
   }),
 
+  'the context of a match shows it, however many lines surround it': () => asAdmin(async (page) => {
+    await rswarm('service create --name busy --mode replicated-job tools:1 sh -c', 'seq 60000');
+    await visit(page, 'logs?of=busy&regex=1&grep=^500$');
+    await page.click('.log-lines mark');
+    await page.getByRole('link', { name: 'Show context' }).click();
+    await waitForText(page, '.count', '25,500 lines');
+    await waitForText(page, '.log-lines .selected', / 500$/);
+    const [line, view] = await Promise.all(['.log-lines .selected', '.log-lines'].map((it) => page.locator(it).boundingBox()));
+    assert.ok(line.y > view.y && line.y + line.height < view.y + view.height);
+    await rswarm('service rm busy');
+  }),
+
+  'the context of a match in a sidecar is the log of that sidecar': () => asAdmin(async (page) => {
+    await page.route('**/api/logs/search?*', (route) => route.fulfill({ body: '[90000,"web.1:proxy","id","out","needle",false]\n' }));
+    await visit(page, 'logs?grep=needle');
+    await page.click('.log-lines mark');
+    await Promise.all([page.waitForRequest(/of=id%3Aproxy/), page.getByRole('link', { name: 'Show context' }).click()]);
+  }),
+
   'live logs follow new output, and their filter continues as a search': () => asAdmin(async (page) => {
     await visit(page, 'service/shop_api?tab=logs');
     const last = await page.innerText('.log-lines li:last-child');

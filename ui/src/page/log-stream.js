@@ -4,9 +4,15 @@ import { redraw, update } from './dom.js';
 import { now } from './format.js';
 
 const LINES_MAX = 50_000;
+const KEY_CHARS = 1000;
 const RECONNECT_MS = 2000;
 // Escape sequences and control characters are stripped, including colors.
 const ESCAPES = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)?|[\x00-\x08\x0b-\x1f\x7f]/g;
+
+// Identifies a line in a URL. Lines that were written together share a timestamp, and a long one may arrive in parts.
+export function lineKey({ at, text }) {
+  return `${at}-${[...text.slice(0, KEY_CHARS)].reduce((hash, char) => (hash * 31 + char.codePointAt(0)) >>> 0, 0)}`;
+}
 
 export class LogStream {
   lines = [];
@@ -23,7 +29,9 @@ export class LogStream {
   newest = 0;
   resumedAt = 0;
 
-  constructor(path, params) {
+  // `anchorKey` names a line to select and keep, instead of following the end.
+  constructor(path, params, anchorKey) {
+    this.anchorKey = anchorKey;
     this.isLive = Boolean(params.follow);
     this.receive(path, params);
   }
@@ -74,11 +82,27 @@ export class LogStream {
     });
     merge(this.lines, added);
     if (this.filter) merge(this.matches, this.applyFilter(added));
+    if (this.anchorKey) this.keepAnchor(added);
     const dropped = this.lines.splice(0, this.lines.length - LINES_MAX);
     if (this.filter) this.matches.splice(0, this.applyFilter(dropped).length);
     this.dropped += dropped.length;
     this.error = null;
     redraw();
+  }
+
+  // Selects the anchor when it arrives, and stops before later lines would push it out of the buffer.
+  keepAnchor(added) {
+    if (!this.anchor) {
+      const at = Number.parseFloat(this.anchorKey);
+      this.anchor = added.find((line) => line.at === at && lineKey(line) === this.anchorKey);
+      if (!this.anchor) return;
+      Object.assign(this, { selected: this.anchor, isFollowing: false, isAnchored: true });
+    }
+    const end = this.lines.indexOf(this.anchor) + LINES_MAX / 2;
+    if (this.lines.length <= end) return;
+    this.lines.splice(end, Infinity, { at: this.lines[end].at, task: '', isNote: true, text: 'Later lines are not shown.' });
+    this.setFilter(this.filter);
+    this.close();
   }
 }
 

@@ -2,6 +2,7 @@
 import { button, iconButton, link, message, notice, preformatted } from './components.js';
 import { h, render, update } from './dom.js';
 import { formatDateTime, formatTime, now } from './format.js';
+import { lineKey } from './log-stream.js';
 import { objectUrl } from './routes.js';
 
 const LINE_HEIGHT = 20;
@@ -52,18 +53,20 @@ export function renderLogLines() {
   const [rows, spacer] = viewport.children;
   const height = stream.matches.length * LINE_HEIGHT;
   const bottom = Math.max(0, height - viewport.clientHeight);
-  const top = stream.isFollowing ? bottom : Math.min(bottom, viewport.scrollTop);
+  const centered = stream.isAnchored && Math.max(0, stream.matches.indexOf(stream.anchor) * LINE_HEIGHT - viewport.clientHeight / 2);
+  const top = stream.isFollowing ? bottom : Math.min(bottom, stream.isAnchored ? centered : viewport.scrollTop);
   const first = Math.max(0, Math.floor(top / LINE_HEIGHT) - OVERSCAN);
   const lines = stream.matches.slice(first, first + Math.ceil(viewport.clientHeight / LINE_HEIGHT) + 2 * OVERSCAN);
   spacer.style.height = `${height}px`;
   rows.style.top = `${first * LINE_HEIGHT}px`;
   render(rows, lines.map(row));
   if (stream.isFollowing) viewport.scrollTop = height;
+  else if (stream.isAnchored) viewport.scrollTop = top;
   stream.scrollTop = viewport.scrollTop;
 }
 
 const severity = (text) => /\b(error|fatal|panic|critical|exception)\b/i.test(text) ? 'bad' : /\bwarn(ing)?\b/i.test(text) ? 'waiting' : '';
-const selectLine = (selected) => update(stream, { selected, isFollowing: false });
+const selectLine = (selected) => update(stream, { selected, isFollowing: false, isAnchored: false });
 
 function row(line) {
   const { at, task, isNote, text, isPartial } = line;
@@ -79,6 +82,9 @@ function highlight(text) {
 }
 
 function lineDetails({ at, task, taskId, text }) {
+  // A search names a sidecar as in `web.1:proxy`.
+  const container = task.match(/:.*/)?.[0] ?? '';
+  const contextUrl = `#/logs/${taskId}${container}/${Math.floor(at - CONTEXT_MS)}/${Math.ceil(at + CONTEXT_MS)}?line=${lineKey({ at, text })}`;
   let formatted = text;
   try {
     // Parsing would round long numbers, such as IDs.
@@ -90,7 +96,7 @@ function lineDetails({ at, task, taskId, text }) {
     h('div', { class: 'card-header' },
       h('div', { class: 'row' }, h('span', {}, formatDateTime(at)), taskId && [
         link(objectUrl('task', taskId), task),
-        link(`#/logs/${taskId}/${Math.floor(at - CONTEXT_MS)}/${Math.ceil(at + CONTEXT_MS)}`, 'Show context'),
+        !stream.anchorKey && link(contextUrl, 'Show context'),
       ]),
       iconButton('close', 'Close line', () => selectLine(null))),
     preformatted(formatted),
@@ -100,7 +106,7 @@ function lineDetails({ at, task, taskId, text }) {
 // Scrolling up pauses following until the user returns to the end.
 function onScroll({ target }) {
   if (!stream || target.scrollTop === stream.scrollTop) return;
-  update(stream, { isFollowing: target.scrollTop + target.clientHeight >= target.scrollHeight - LINE_HEIGHT });
+  update(stream, { isAnchored: false, isFollowing: target.scrollTop + target.clientHeight >= target.scrollHeight - LINE_HEIGHT });
 }
 
 function onKey(event) {

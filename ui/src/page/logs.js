@@ -16,21 +16,21 @@ const RANGES = [
 
 const state = { range: 'tail', target: null, text: '' };
 
-// The screen at `#/logs/ID,ID` or `#/logs/ID,ID/SINCE/UNTIL`.
-export function logsScreen({ id }) {
+// The screen at `#/logs/ID,ID` or `#/logs/ID,ID/SINCE/UNTIL?line=KEY`.
+export function logsScreen({ id, params: { line } }) {
   const [, list, since, until] = id.match(/^(.*?)(?:\/(\d+)\/(\d+))?$/s);
   const ids = list.split(',');
   const title = `Logs of ${ids.length > 3 ? plural(ids.length, 'service') : ids.map((id) => cluster.services.get(id)?.name || id).join(', ')}`;
   const subtitle = until && `${formatDateTime(+since)} to ${formatDateTime(+until)}`;
-  return { title, content: [pageHeader({ title, subtitle, parent: link('#/logs', 'Logs') }), logPanel(ids, { since, until })] };
+  return { title, content: [pageHeader({ title, subtitle, parent: link('#/logs', 'Logs') }), logPanel(ids, { since, until, line })] };
 }
 
 // `scope` selects the same logs on the search screen.
-export function logPanel(ids, { since, until, scope }) {
+export function logPanel(ids, { since, until, line, scope }) {
   if (state.target !== location.hash) Object.assign(state, { target: location.hash, text: '' });
-  const stream = useLogStream([ids.toSorted(), since, until, state.range].join(), () => {
+  const stream = useLogStream([ids.toSorted(), since, until, line, state.range].join(), () => {
     const { tail, ms } = RANGES.find(({ value }) => value === state.range);
-    return new LogStream('/logs', until ? { of: ids, since, until } : { of: ids, tail, since: ms && now() - ms, follow: 1 });
+    return new LogStream('/logs', until ? { of: ids, since, until } : { of: ids, tail, since: ms && now() - ms, follow: 1 }, line);
   });
   const filter = compilePattern(...parseFilter());
   if (String(filter) !== String(stream.filter)) stream.setFilter(filter);
