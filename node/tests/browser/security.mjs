@@ -76,6 +76,21 @@ export default {
     await page.waitForSelector('#token');
   }),
 
+  'the header and the buttons follow a change of role': () => withPage(async (page) => {
+    await rswarm('user add bob --role editor');
+    await page.goto((await rswarm('ui --link --user bob')).match(/https:\S+/)[0]);
+    await page.click('#link');
+    await waitForText(page, '#header', 'editor in default');
+    // This is shorter than the interval at which the page polls its user.
+    page.setDefaultTimeout(15_000);
+    for (const [role, state] of [['viewer', 'detached'], ['admin', 'visible']]) {
+      await rswarm(`role grant ${role} --user bob`);
+      await waitForText(page, '#header', `${role} in default`);
+      await page.getByRole('link', { name: 'Deploy a stack' }).waitFor({ state });
+    }
+    await rswarm('user rm bob');
+  }),
+
   'a member of one namespace sees nothing of another': () => withPage(async (page) => {
     await signInWithToken(page, 'admin', 'staging');
     for (const path of ['', 'events', 'stacks', 'services', 'tasks', 'routes', 'volumes', 'secrets', 'node/n1', 'logs?grep=e']) {

@@ -14,7 +14,7 @@ import { logSearchScreen } from './log-search.js';
 import { renderLogLines } from './log-view.js';
 import { logsScreen } from './logs.js';
 import { overviewScreen } from './overview.js';
-import { dropUnusedQueries, useQuery } from './query.js';
+import { dropUnusedQueries, refreshQueries, useQuery } from './query.js';
 import { KINDS, currentRoute } from './routes.js';
 
 // A screen takes the route and returns its title and content.
@@ -91,7 +91,8 @@ async function start() {
     if (hasEdits()) event.preventDefault();
   });
   setRenderer(renderPage);
-  subscribe();
+  // The server ends the subscription when the user's roles change, which affects the header and every button.
+  subscribe(refreshQueries);
   redraw();
   // Ages change even without updates from the server.
   setInterval(redraw, 10_000);

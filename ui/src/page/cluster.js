@@ -12,9 +12,11 @@ const MAPS = { node: cluster.nodes, service: cluster.services, event: cluster.ev
 
 let source = null;
 let retryTimer = null;
+let onReconnect = null;
 
 // Subscribes to changes. A hidden page disconnects, because browsers open only six connections per server.
-export function subscribe() {
+export function subscribe(reconnected) {
+  onReconnect = reconnected;
   document.addEventListener('visibilitychange', connect);
   connect();
 }
@@ -43,6 +45,7 @@ function connect() {
   for (const type of ['all', 'change']) source.addEventListener(type, receive);
   source.onopen = () => {
     session.isExpired = false;
+    if (cluster.version) onReconnect();
     update(cluster, { isConnected: true });
   };
   source.onerror = () => {
