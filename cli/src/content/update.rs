@@ -1,7 +1,8 @@
 //! `rswarm config update nginx.conf new.conf`
 
 use super::{input, list};
-use crate::service::dry_run::DryRun;
+use crate::output::diff::diff_config;
+use crate::service::dry_run::{DryRun, print_diff};
 use crate::service::results::wait_for_updates;
 use crate::service::wait;
 use crate::{Context, Failure, IntoMessage, pb};
@@ -52,9 +53,10 @@ impl Update {
             }
         };
         let mut client = cx.client().await?;
+        let shows_diff = dry.is_enabled() && kind == ContentKind::Config;
         let mut found =
-            list(&mut client, kind, std::slice::from_ref(&name), false).await.with_context(what)?;
-        let Some((before, _)) = found.pop() else {
+            list(&mut client, kind, std::slice::from_ref(&name), shows_diff).await.with_context(what)?;
+        let Some((before, old_bytes)) = found.pop() else {
             return Err(Failure::general(format!("no such {kind}: `{name}`")).into());
         };
         let absent = label_rm.iter().filter(|key| !before.labels.contains_key(*key));
@@ -63,6 +65,9 @@ impl Update {
         let mut labels = before.labels;
         labels.retain(|key, _| !label_rm.contains(key));
         labels.extend(label_add);
+        if let (Some(old), Some(new), true) = (&old_bytes, &bytes, shows_diff) {
+            print_diff(cx, diff_config(&before.name, old, new))?;
+        }
         let payload = match bytes {
             Some(bytes) => client.add_payload(bytes.into()).await.with_context(what)?,
             None => String::new(),

@@ -1,6 +1,7 @@
 //! The output of commands: values, templates, tables, lists and progress.
 
 pub(crate) mod backup_progress;
+pub mod diff;
 pub mod filter;
 pub mod inspect;
 pub mod listing;

@@ -74,16 +74,22 @@ impl DryRun {
 /// Prints the result of a dry run, with these lines about volumes.
 pub fn print_dry_run(cx: &mut Context, plan: &pb::Rehearsal, volumes: &[String]) -> Result<()> {
     cx.print_warnings(&plan.warnings)?;
-    for (action, line) in diff(plan) {
-        let color = match action {
-            Action::Add => Color::Green,
-            Action::Remove => Color::Red,
-            Action::Change | Action::Unspecified => Color::Yellow,
+    print_diff(cx, diff(plan))?;
+    Ok(write!(cx.out, "{}", render(plan, volumes)?)?)
+}
+
+/// Prints the lines of a diff in their colors.
+pub fn print_diff(cx: &mut Context, lines: Vec<(Action, String)>) -> Result<()> {
+    for (action, line) in lines {
+        let line = match action {
+            Action::Add => cx.colorize(Color::Green, &line, &line),
+            Action::Remove => cx.colorize(Color::Red, &line, &line),
+            Action::Change => cx.colorize(Color::Yellow, &line, &line),
+            Action::Unspecified => line,
         };
-        let line = cx.colorize(color, &line, &line);
         writeln!(cx.out, "{line}")?;
     }
-    Ok(write!(cx.out, "{}", render(plan, volumes)?)?)
+    Ok(())
 }
 
 /// One line for each volume that would move to another node with its task. Empty if the cluster cannot list volumes.

@@ -70,6 +70,27 @@ export default {
     await waitForText(page, '.diff', 'shop_api');
   }),
 
+  'the plan for a config shows the lines that change': () => asAdmin(async (page) => {
+    const file = (count) => `services:\n  app: {image: rswarm/demo, configs: [ini]}\nconfigs:\n  ini: {content: "[pool]\\nsize = ${count}"}\n`;
+    const expectDiff = async () => {
+      await press(page, 'Show plan');
+      await waitForText(page, '.diff-remove', '- size = 1');
+      await waitForText(page, '.diff-add', '+ size = 2');
+    };
+    page.on('dialog', (dialog) => dialog.accept());
+    await rswarm('--namespace staging stack deploy --detach=false pool -c', writeFile('pool.yaml', file(1)));
+    assert.match(await rswarm('config update --dry-run staging/pool_ini', writeFile('value', '[pool]\nsize = 2')), /- size = 1\n\+ size = 2/);
+    await visit(page, 'config/staging/pool_ini');
+    await press(page, 'Edit');
+    await page.fill('dialog textarea', '[pool]\nsize = 2');
+    await expectDiff();
+    await press(page, 'Close dialog');
+    await visit(page, 'deploy/staging/pool');
+    await page.fill('#compose', file(2));
+    await expectDiff();
+    await rswarm('stack rm staging/pool');
+  }),
+
   'a dialog asks before it discards text': () => asAdmin(async (page) => {
     await visit(page, 'config/settings');
     await press(page, 'Edit');

@@ -15,6 +15,7 @@ use axum::response::Response;
 use rswarm_cli::change_author;
 use rswarm_cli::embedded::Job;
 use rswarm_cli::for_ui::{format_task_changes, plan_diff, update_request, volume_move_lines};
+use rswarm_cli::output::diff::diff_config;
 use rswarm_cli::output::natural_cmp;
 use rswarm_cli::view_model::Task;
 use rswarm_client::Client;
@@ -199,9 +200,10 @@ impl Plan {
         } else {
             pb::ContentKind::Config
         };
+        let is_config = kind == pb::ContentKind::Config;
         let found =
-            client.fetch_contents::<Content>(kind, std::slice::from_ref(&request.id), false).await?.pop();
-        let (before, _) = found.ok_or_else(|| HttpError::not_found(&request.id))?;
+            client.fetch_contents::<Content>(kind, std::slice::from_ref(&request.id), is_config).await?.pop();
+        let (before, old_data) = found.ok_or_else(|| HttpError::not_found(&request.id))?;
         if request.values.contains_key("version")
             && request.number::<u64>("version")? != before.current_version().0
         {
@@ -220,6 +222,9 @@ impl Plan {
             "true" => request.value("value").replace("\r\n", "\n").replace('\n', "\r\n"),
             _ => request.value("value").to_owned(),
         };
+        if let Some(old_data) = old_data {
+            self.add_diff(diff_config(&before.name, &old_data, data.as_bytes()));
+        }
         let payload = client.add_payload(data.into()).await?;
         let (kind, content, author) = (kind.into(), before.id.to_string(), change_author());
         Ok(What::UpdateContent(pb::UpdateContentRequest {
@@ -254,14 +259,7 @@ impl Plan {
     /// Adds the result of the leader's dry run.
     pub(super) async fn simulate(&mut self, client: &mut Client, what: What) -> Result<pb::Rehearsal> {
         let result = client.diagnostics.rehearse(pb::PlannedRequest { what: Some(what) }).await?.into_inner();
-        for (change, text) in plan_diff(&result) {
-            let kind = match change {
-                Change::Add => "add",
-                Change::Remove => "remove",
-                Change::Change | Change::Unspecified => "change",
-            };
-            self.lines.push(Line { kind, text });
-        }
+        self.add_diff(plan_diff(&result));
         self.add_text(&format_task_changes(&result)?);
         self.add_text(&volume_move_lines(client, &result).await.join("\n"));
         if self.lines.is_empty() {
@@ -271,6 +269,18 @@ impl Plan {
         self.warnings
             .extend((!result.settled).then(|| "This change does not converge in the dry run.".to_owned()));
         Ok(result)
+    }
+
+    pub(super) fn add_diff(&mut self, lines: Vec<(Change, String)>) {
+        for (change, text) in lines {
+            let kind = match change {
+                Change::Add => "add",
+                Change::Remove => "remove",
+                Change::Change => "change",
+                Change::Unspecified => "info",
+            };
+            self.lines.push(Line { kind, text });
+        }
     }
 
     fn set_object(&mut self, action: Action, name: &str) {

@@ -9,8 +9,11 @@ use crate::{reply, to_json};
 use axum::extract::{Query, State};
 use axum::response::Response;
 use rswarm_cli::for_ui::{self, DeployMode, ResolveImage, StoredSource, checked_project_name};
+use rswarm_cli::output::diff::diff_config;
 use rswarm_control::admission::limit_created_paths;
-use rswarm_control::model::{DEFAULT_NAMESPACE, DeclaredSet, QualifiedName};
+use rswarm_control::model::{
+    Content, ContentKind, DEFAULT_NAMESPACE, DeclaredSet, QualifiedName, local_name,
+};
 use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::planned_request::What;
 use serde::Deserialize;
@@ -95,13 +98,31 @@ pub(super) async fn plan(api: &Api, request: &Request, plan: &mut Plan) -> Resul
         ..DeployMode::default()
     };
     let client = &mut api.connection.clone().with_namespace(namespace)?.client(None);
+    let configs = declared.contents.iter().filter(|it| it.kind == ContentKind::Config);
+    let configs = Vec::from_iter(configs.map(|it| (it.name.clone(), it.bytes.0.to_vec())));
     let set = for_ui::request(client, name, "rswarm ui".into(), declared, mode, ResolveImage::Always).await?;
     let set = pb::DeclaredSet {
         source: stored.unwrap_or_default().into(),
         edited_release: Some(edited_release),
         ..set
     };
-    Ok(Some(Step::Simulated(plan.simulate(client, What::ApplySet(set)).await?.plan, None)))
+    let result = plan.simulate(client, What::ApplySet(set)).await?;
+    for (name, data) in configs {
+        // A config that was updated by hand differs from its file, but may keep its value.
+        let gets_new_version = result.changes.iter().any(|change| {
+            change.object.strip_prefix("config ").map(local_name) == Some(name.as_str())
+                && change.action() == pb::rehearsal::Action::Change
+                && change.values.iter().any(|it| it.key == "version")
+        });
+        if gets_new_version {
+            let names = std::slice::from_ref(&name);
+            let found = client.fetch_contents::<Content>(pb::ContentKind::Config, names, true).await?.pop();
+            if let Some((_, Some(old_data))) = found {
+                plan.add_diff(diff_config(&name, &old_data, &data));
+            }
+        }
+    }
+    Ok(Some(Step::Simulated(result.plan, None)))
 }
 
 fn edit(mut source: StoredSource, request: &Request) -> Result<StoredSource> {
