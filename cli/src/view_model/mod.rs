@@ -67,6 +67,7 @@ impl SnapshotResponses {
     }
 
     /// Queries the daemon. `ages` must be the handle that the client was created with, which allows stale reads.
+    /// The tasks are left in `cache`.
     async fn fetch(
         client: &mut Client,
         ages: &SharedResponseAge,
@@ -83,13 +84,13 @@ impl SnapshotResponses {
         let brief = pb::ListServicesRequest { previous_max: Some(0), ..Default::default() };
         let services = client.control.list_services(brief).await?.into_inner();
         let routes = fetch_label_routes(client, &services.services).await;
-        let tasks = cache.refresh(client, changed).await?;
+        cache.refresh(client, changed).await?;
         // An older daemon has neither.
         let cron_jobs = client.cron_jobs().await.unwrap_or_default();
         let backups = client.backup_policies().await.unwrap_or_default();
         let age = *ages.lock().unwrap_or_else(PoisonError::into_inner);
         let unconfirmed = age.and_then(|age| age.staleness).unwrap_or_default();
-        Ok(Self { status, services, routes, tasks, cron_jobs, backups, staleness: unconfirmed })
+        Ok(Self { status, services, routes, cron_jobs, backups, staleness: unconfirmed, ..Self::default() })
     }
 }
 
@@ -236,11 +237,19 @@ impl Snapshot {
             .values()
             .filter(|task| !matches!(task.display_status, DisplayStatus::Good | DisplayStatus::Ended));
         unsettled.for_each(|task| changed.add(&task.service));
-        match SnapshotResponses::fetch(client, ages, cache, changed).await.and_then(Self::new) {
+        let responses = SnapshotResponses::fetch(client, ages, cache, changed).await;
+        let tasks = cache.list.clone();
+        // Converting thousands of tasks would stall the requests and key presses that this thread handles.
+        let built = tokio::task::spawn_blocking(move || {
+            let built =
+                responses.and_then(|it| Self::new(SnapshotResponses { tasks: (*tasks).clone(), ..it }));
+            built.map_err(|error| error.message)
+        });
+        match built.await.unwrap_or_else(|error| Err(error.to_string())) {
             Ok(snapshot) => *self = snapshot,
-            Err(error) => {
+            Err(message) => {
                 *cache = TaskCache::default();
-                self.cluster.problem = error.message;
+                self.cluster.problem = message;
             }
         }
         self.events = events.recent_events();

@@ -8,8 +8,9 @@ use tokio::time::{sleep, timeout};
 /// manager, regardless of cluster size.
 const REFRESH_PAUSE_FACTOR: u32 = 50;
 const PAUSE_MIN: Duration = Duration::from_millis(250);
-/// The longest wait before a refresh. Some problems arise from the passage of time alone.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The longest wait for an event. Some problems arise from the passage of time alone.
+const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before resubscribing to events after the daemon closes the stream.
 pub(super) const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(2);
 
@@ -17,5 +18,5 @@ pub(super) const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(2);
 pub(super) async fn wait_for_next_refresh(took: Duration, happened: &Notify) {
     sleep((took * REFRESH_PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     // Refresh after the timeout even if nothing happened.
-    let _ = timeout(PAUSE_MAX, happened.notified()).await;
+    let _ = timeout(EVENT_TIMEOUT, happened.notified()).await;
 }

@@ -4,6 +4,7 @@
 use crate::pb;
 use rswarm_client::{Client, Result};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// With fewer tasks than this, all are always fetched.
@@ -36,23 +37,19 @@ impl ChangedServices {
 /// The tasks that a manager has listed.
 #[derive(Debug, Default)]
 pub struct TaskCache {
-    list: pb::ListTasksResponse,
+    pub(super) list: Arc<pb::ListTasksResponse>,
     /// When all tasks were last fetched.
     full_fetch_at: Option<Instant>,
 }
 
 impl TaskCache {
-    /// Returns the current list of all tasks.
-    pub(super) async fn refresh(
-        &mut self,
-        client: &mut Client,
-        changed: ChangedServices,
-    ) -> Result<pb::ListTasksResponse> {
+    /// Brings the list up to date.
+    pub(super) async fn refresh(&mut self, client: &mut Client, changed: ChangedServices) -> Result<()> {
         let brief = pb::ListTasksRequest { brief: true, ..Default::default() };
         let now = Instant::now();
         if self.can_refresh_partially(&changed, now) {
             if changed.services.is_empty() {
-                return Ok(self.list.clone());
+                return Ok(());
             }
             let request = pb::ListTasksRequest {
                 services: changed.services.iter().cloned().collect(),
@@ -61,12 +58,12 @@ impl TaskCache {
             // The request fails if a service has been removed.
             if let Ok(part) = client.tasks(request).await {
                 self.replace(&changed.services, part);
-                return Ok(self.list.clone());
+                return Ok(());
             }
         }
-        self.list = client.tasks(brief).await?;
+        self.list = Arc::new(client.tasks(brief).await?);
         self.full_fetch_at = Some(now);
-        Ok(self.list.clone())
+        Ok(())
     }
 
     fn can_refresh_partially(&self, changed: &ChangedServices, now: Instant) -> bool {
@@ -76,9 +73,10 @@ impl TaskCache {
 
     /// Replaces all cached tasks of `services`. In a brief list, tasks share specs, so single tasks cannot be replaced.
     fn replace(&mut self, services: &BTreeSet<String>, part: pb::ListTasksResponse) {
-        self.list.tasks.retain(|task| !services.contains(&task.service));
-        self.list.tasks.extend(part.tasks);
-        self.list.lost_nodes = part.lost_nodes;
+        let list = Arc::make_mut(&mut self.list);
+        list.tasks.retain(|task| !services.contains(&task.service));
+        list.tasks.extend(part.tasks);
+        list.lost_nodes = part.lost_nodes;
     }
 }
 
@@ -98,15 +96,16 @@ mod tests {
     #[test]
     fn only_the_tasks_of_changed_services_are_replaced() {
         let mut cache =
-            TaskCache { list: list([("web", "1"), ("db", "2"), ("job", "3")]), full_fetch_at: None };
+            TaskCache { list: list([("web", "1"), ("db", "2"), ("job", "3")]).into(), full_fetch_at: None };
         cache.replace(&["web".into(), "job".into()].into(), list([("web", "4"), ("web", "5")]));
-        assert_eq!(cache.list, list([("db", "2"), ("web", "4"), ("web", "5")]));
+        assert_eq!(*cache.list, list([("db", "2"), ("web", "4"), ("web", "5")]));
     }
 
     #[test]
     fn all_tasks_are_fetched_if_the_cache_is_small_or_old_or_many_services_changed() {
         let now = Instant::now();
-        let cache = |count| TaskCache { list: list(vec![("web", "1"); count]), full_fetch_at: Some(now) };
+        let cache =
+            |count| TaskCache { list: list(vec![("web", "1"); count]).into(), full_fetch_at: Some(now) };
         let mut changed = ChangedServices::default();
         (0..SERVICES_MAX).chain([0]).for_each(|number| changed.add(&number.to_string()));
         assert!(cache(TASKS_MIN).can_refresh_partially(&changed, now));

@@ -44,6 +44,14 @@ export default {
     await waitForText(page, 'h1', 'Service not found');
   }),
 
+  'a service with many tasks links to the list of exactly those': () => asAdmin(async (page) => {
+    await createService('shop -d --replicas 21 --constraint node.labels.none==1 rswarm/demo');
+    await visit(page, 'service/shop');
+    await page.locator('.card-header', { hasText: '20 of 21' }).getByRole('link', { name: 'View all' }).click();
+    await waitForText(page, '.card-header', '21 tasks');
+    await rswarm('service rm shop');
+  }),
+
   'the Alerts screen shows what is firing and what is silenced': () => asAdmin(async (page) => {
     const silence = await rswarm('alert silence shop_db --comment', '<img src=x> planned');
     await createService('unplaced -d --constraint node.labels.none==1 rswarm/demo');

@@ -4,7 +4,7 @@ use super::actions::Action;
 use super::document::{Choice, Detail, Listing, Row, link, link_by_name, state, text, time};
 use super::jobs::{self, arguments};
 use super::kinds::Kind;
-use super::listings::{CLUSTER_BACKUP, TASK_COLUMNS, node_link, task_row};
+use super::listings::{CLUSTER_BACKUP, node_link, task_row};
 use super::{Api, Permission, Result};
 use crate::error::HttpError;
 use crate::{reply, to_json};
@@ -103,7 +103,7 @@ impl Screen<'_> {
                 }
                 let tasks = snapshot.tasks.iter().filter(|(_, task)| task.node == id);
                 let tasks = Listing::new(&[], tasks.map(|(id, task)| task_row(snapshot, id, task)));
-                detail.add_table("Tasks", &TASK_COLUMNS, tasks.rows);
+                detail.add_tasks(tasks.rows);
                 self.add_related(detail, "Volumes", Kind::Volume, |row| row.links_to(kind, &id)).await?;
             }
             Kind::Sync => {

@@ -2,6 +2,7 @@
 
 use super::actions::Button;
 use super::kinds::Kind;
+use super::listings::TASK_COLUMNS;
 use rswarm_cli::output::natural_cmp;
 use rswarm_cli::view_model::DisplayStatus;
 use rswarm_control::model::namespace_of;
@@ -10,6 +11,8 @@ use serde_json::{Value, json};
 
 /// The maximum number of rows of a table on a detail screen.
 const SECTION_ROWS_MAX: usize = 100;
+/// The same for tasks, which link to their full list.
+const TASK_ROWS_MAX: usize = 20;
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Cell {
@@ -197,6 +200,17 @@ impl Detail {
             self.sections.push(
                 json!({ "title": title, "tab": tab(title), "table": { "columns": columns, "rows": rows, "total": total } }),
             );
+        }
+    }
+
+    /// Adds the first tasks of this service or node.
+    pub(super) fn add_tasks(&mut self, mut rows: Vec<Row>) {
+        let total = rows.len();
+        rows.truncate(TASK_ROWS_MAX);
+        if total > 0 {
+            let more = (total > rows.len()).then(|| json!({ "kind": Kind::Task, "q": self.id }));
+            let table = json!({ "columns": TASK_COLUMNS, "rows": rows, "total": total });
+            self.sections.push(json!({ "title": "Tasks", "table": table, "more": more }));
         }
     }
 

@@ -2,11 +2,15 @@
 
 use super::document::{Listing, Row};
 use super::kinds::Kind;
+use super::listings::{TASK_COLUMNS, task_row};
 use super::{Api, Result};
 use crate::{reply, to_json};
 use axum::extract::{Query, State};
 use axum::response::Response;
 use futures_util::future::join_all;
+use rswarm_cli::output::natural_cmp;
+use rswarm_cli::view_model::{Snapshot, Task};
+use rswarm_control::model::namespace_of;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -34,6 +38,10 @@ pub(super) struct Search {
 
 pub(super) async fn list(State(api): State<Arc<Api>>, Query(page): Query<Page>) -> Result<Response> {
     api.caller().await?.require_in_scope(page.kind.permission())?;
+    if page.kind == Kind::Task {
+        let (_, snapshot) = api.live.snapshot().await?;
+        return Ok(reply::json(to_json(&page.render_tasks(&snapshot))));
+    }
     let listing = api.listing(page.kind).await?;
     let mut body = page.render(&listing);
     if page.kind == Kind::Build {
@@ -55,19 +63,50 @@ pub(super) async fn list(State(api): State<Arc<Api>>, Query(page): Query<Page>) 
 }
 
 impl Page {
+    fn terms(&self) -> impl Iterator<Item = &str> {
+        self.q.split_whitespace().take(8)
+    }
+
+    fn size(&self) -> usize {
+        self.limit.unwrap_or(ROWS_DEFAULT).min(ROWS_MAX)
+    }
+
+    /// Builds only this page's rows, because tasks are numerous and change too often for a cached listing to last.
+    fn render_tasks(&self, snapshot: &Snapshot) -> Value {
+        let matches = |id: &str, task: &Task, term: &str| {
+            [id, task.service.as_str(), task.node.as_str()].contains(&term)
+                || [&task.name, &task.state, &task.message].iter().any(|text| contains(text, term))
+                || snapshot.nodes.get(&task.node).is_some_and(|node| contains(&node.name, term))
+        };
+        let mut tasks = Vec::from_iter(snapshot.tasks.iter().filter(|(id, task)| {
+            (self.namespace.is_empty() || namespace_of(&task.name) == self.namespace)
+                && self.terms().all(|term| matches(id, task, term))
+        }));
+        let order = |(a_id, a): &(&String, &Task), (b_id, b): &(&String, &Task)| {
+            let by_status = a.display_status.cmp(&b.display_status);
+            by_status
+                .then_with(|| natural_cmp(&a.name, &b.name))
+                .then_with(|| a_id.as_str().cmp(b_id.as_str()))
+        };
+        let (total, end) = (tasks.len(), self.offset.saturating_add(self.size()));
+        if end < total {
+            tasks.select_nth_unstable_by(end, order);
+            tasks.truncate(end);
+        }
+        tasks.sort_unstable_by(order);
+        let rows = Vec::from_iter(tasks.iter().skip(self.offset).map(|(id, it)| task_row(snapshot, id, it)));
+        json!({ "columns": TASK_COLUMNS, "rows": rows, "total": total, "actions": [] })
+    }
+
     fn render(&self, listing: &Listing) -> Value {
         let matches = |row: &&Row| {
             (self.namespace.is_empty() || row.namespace.is_empty() || row.namespace == self.namespace)
                 && self
-                    .q
-                    .split_whitespace()
-                    .take(8)
+                    .terms()
                     .all(|it| row.id == it || row.cells.iter().any(|cell| contains(&cell.text, it)))
         };
         let all = Vec::from_iter(listing.rows.iter().filter(matches));
-        let rows = Vec::from_iter(
-            all.iter().skip(self.offset).take(self.limit.unwrap_or(ROWS_DEFAULT).min(ROWS_MAX)),
-        );
+        let rows = Vec::from_iter(all.iter().skip(self.offset).take(self.size()));
         json!({ "columns": listing.columns, "rows": rows, "total": all.len(), "actions": [] })
     }
 }
@@ -98,6 +137,32 @@ fn contains(text: &str, part: &str) -> bool {
 mod tests {
     use super::super::document::state;
     use super::*;
+
+    #[test]
+    fn a_page_of_tasks_equals_that_of_the_whole_listing() {
+        use rswarm_cli::view_model::DisplayStatus::{Bad, Good};
+        let task = |at: usize| {
+            let name = format!("{}.{}", ["web", "shop/web"][at % 2], at % 11);
+            (at.to_string(), Task { name, display_status: [Good, Good, Bad][at % 3], ..Task::default() })
+        };
+        let snapshot = Snapshot { tasks: (0..60).map(task).collect(), ..Snapshot::default() };
+        let listing =
+            Listing::new(&TASK_COLUMNS, snapshot.tasks.iter().map(|(id, it)| task_row(&snapshot, id, it)));
+        for (namespace, offset) in
+            [("", 0), ("", 25), ("shop", 5), ("shop", 20), ("default", 25), ("", usize::MAX)]
+        {
+            let page = Page {
+                kind: Kind::Task,
+                namespace: namespace.into(),
+                q: String::new(),
+                offset,
+                limit: Some(10),
+            };
+            assert_eq!(page.render_tasks(&snapshot), page.render(&listing));
+            let filtered = Page { q: "WEB .1".into(), ..page };
+            assert_eq!(filtered.render_tasks(&snapshot), filtered.render(&listing));
+        }
+    }
 
     #[test]
     fn a_page_has_the_matching_objects_of_its_namespace_with_the_worst_first() {

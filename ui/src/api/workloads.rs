@@ -53,7 +53,7 @@ impl Screen<'_> {
             .filter_map(|row| shell_choice(&row.id, self.snapshot.tasks.get(&row.id)?))
             .take(SHELL_CHOICES_MAX)
             .collect();
-        detail.add_table("Tasks", &TASK_COLUMNS, rows);
+        detail.add_tasks(rows);
         self.add_related(&mut detail, "Routes", Kind::Route, |row| row.links_to(Kind::Service, name)).await?;
         self.add_revisions(&mut detail, &service);
         detail.offer(Action::Remove, self.caller);
