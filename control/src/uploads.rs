@@ -1,7 +1,7 @@
 //! Decides which [uploads](Upload) the managers keep, which a node may fetch, and which a task merges into its volume.
 
 use crate::ids::NodeId;
-use crate::model::{CopyLocation, Mount, Node, ServiceSpec, Task, TaskSpec, Upload};
+use crate::model::{CopyLocation, Mount, Node, Task, TaskSpec, Upload};
 use crate::state::State;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,21 +45,6 @@ pub(crate) fn superseded_volumes(state: &State, task: &Task) -> BTreeSet<String>
         !volume.is_empty() && newest_upload(state, volume).is_some_and(|newest| newest.digest != own.digest)
     };
     spec_uploads(&task.spec).filter(is_superseded).map(|(volume, _)| volume.to_owned()).collect()
-}
-
-/// Warnings about mount targets at which a service now has a different project volume, with different files.
-pub fn volume_switch_warnings(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
-    let warning = |mount: &Mount| {
-        let (name, target) = (mount.local_volume_name()?, mount.target());
-        let former = before.task.mounts().find(|former| former.target() == target)?.local_volume_name()?;
-        (name != former && Upload::is_volume(name) && Upload::is_volume(former)).then(|| {
-            format!(
-                "{} now mounts volume {name} at {target}; files that it wrote there earlier remain in volume {former}",
-                after.name
-            )
-        })
-    };
-    after.task.mounts().filter_map(warning).collect()
 }
 
 /// The nodes with a copy of the volume that tasks can mount.

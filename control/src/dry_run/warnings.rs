@@ -7,6 +7,7 @@ use crate::orchestrator::is_held_by_budget;
 use crate::service_warnings;
 use crate::state::{Proposal, State};
 use crate::time::Timestamp;
+use crate::volumes::switch_warnings;
 
 /// Warnings about the services that a request creates or changes. A rejected request has none.
 pub fn request_warnings(state: &State, request: &Request, now: Timestamp) -> Vec<String> {
@@ -25,12 +26,14 @@ pub fn request_warnings(state: &State, request: &Request, now: Timestamp) -> Vec
         requested.cron_jobs().filter(|job| state.cron_job(&job.name).is_none_or(|it| it.job != job.job));
     let of_jobs =
         changed_jobs.flat_map(|job| crate::namespaces::warnings(&requested, &job.placeholder_service()));
+    let declared = set(request).into_iter().flat_map(|set| &set.services);
     set(request)
         .map(|set| set_warnings(&requested, set))
         .into_iter()
         .flatten()
         .chain(of_services)
         .chain(of_jobs)
+        .chain(declared.flat_map(|it| switch_warnings(state, &it.spec)))
         .chain(drain_warnings(state, &requested, now))
         .collect()
 }

@@ -6,6 +6,7 @@ use crate::admission::{OwnedObjects, objects_by_owner};
 use crate::model::{DeclaredSet, GitSync, Mount, Service, ServiceSpec, local_name, short_commit};
 use crate::state::State;
 use crate::volume_use::has_anonymous;
+use crate::volumes::describe_renamed_volume;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A commit may always remove this many objects.
@@ -27,7 +28,9 @@ pub fn confirmation(state: &State, sync: &GitSync, commit: &Commit) -> Option<St
         .or_else(|| describe_lost_value(state, &owned, sync, commit))
         .or_else(|| describe_move(&owned, sync, commit))
         .or_else(|| describe_removals(state, &owned, sync, commit));
-    let effects = Vec::from_iter(downgrade.into_iter().chain(removal)).join(", and ");
+    let effects =
+        Vec::from_iter(downgrade.into_iter().chain(removal).chain(describe_switch(state, sync, commit)))
+            .join(", and ");
     (!effects.is_empty()).then(|| sanitize(&format!("commit {} {effects}", short_commit(&commit.id))))
 }
 
@@ -120,6 +123,16 @@ fn describe_move(owned: &BTreeMap<String, OwnedObjects>, sync: &GitSync, commit:
             ))
         })
     })
+}
+
+/// Nobody reads the warnings of an unattended deployment, so a volume that would start empty holds the commit.
+fn describe_switch(state: &State, sync: &GitSync, commit: &Commit) -> Option<String> {
+    let sources = commit.stacks.iter().filter(|it| {
+        needs_stack(sync, &it.name, &commit.id)
+            && conflicting_claim(state, sync, &it.name, &it.path).is_none()
+    });
+    let mut services = sources.filter_map(|it| it.set.as_ref()).flat_map(|set| &set.services);
+    services.find_map(|it| describe_renamed_volume(state, &it.spec))
 }
 
 fn volume_name(mount: &Mount) -> Option<&str> {

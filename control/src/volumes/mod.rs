@@ -8,6 +8,7 @@ pub(crate) mod deletion;
 mod homes;
 mod inventory;
 pub(crate) mod moves;
+mod switches;
 mod warnings;
 
 pub use crate::model::VOLUMES_MAX;
@@ -17,6 +18,8 @@ pub use inventory::{
     used_by_other_owners,
 };
 pub(crate) use inventory::{find, volumes_needed_on};
+pub(crate) use switches::describe_renamed_volume;
+pub use switches::switch_warnings;
 pub use warnings::missing_data_warnings;
 pub(crate) use warnings::volume_warnings;
 

@@ -13,7 +13,7 @@ use rswarm_control::admission::{
 use rswarm_control::model::{ContentKind, CronJob, DeclaredService, Release, namespace_of, qualify};
 use rswarm_control::rollout::RequestCommit;
 use rswarm_control::state::State;
-use rswarm_control::{cron_job_warnings, service_warnings, uploads, volumes};
+use rswarm_control::{cron_job_warnings, service_warnings, volumes};
 use rswarm_proto::v1 as pb;
 use tonic::{Request, Status};
 
@@ -173,13 +173,12 @@ pub(super) fn apply_set_response(
         if let Some(service) = after.service_by_name(&outcome.name).filter(|_| outcome.kind == "service") {
             (object.version, object.revision) = (commit.version(service), service.revision);
             response.warnings.extend(service_warnings(after, service.id));
-            let former = before.service(service.id).into_iter();
-            response.warnings.extend(former.flat_map(|former| {
-                uploads::volume_switch_warnings(former.desired_spec(), service.desired_spec())
-            }));
+            response.warnings.extend(volumes::switch_warnings(before, service.desired_spec()));
         }
         if outcome.kind == "cron job" {
             response.warnings.extend(cron_job_warnings(after, &outcome.name));
+            let job = after.cron_job(&outcome.name).into_iter();
+            response.warnings.extend(job.flat_map(|it| volumes::switch_warnings(before, &it.job)));
         }
         response.objects.push(object);
     }

@@ -249,6 +249,23 @@ fn a_service_moves_to_another_stack_with_its_route() {
 }
 
 #[test]
+fn renaming_a_volume_warns_and_needs_confirmation() {
+    let shop = |image, volume| [with_volume(shop_with(image, |_| {}), volume)];
+    let mut ops = Ops::new(&shop("v1", "shop_data"));
+    ops.push(&shop("v2", "shop_data")).run(30).assert("synced", "v2", "");
+
+    let renamed = shop("v3", "shop_files");
+    let manual = Request::ApplySet(renamed[0].set.clone().unwrap());
+    let warnings = rswarm_control::dry_run::request_warnings(&ops.world.state, &manual, ops.world.now);
+    assert!(warnings.concat().contains("remain in volume shop_data"), "{warnings:?}");
+    ops.push(&renamed).run(5).assert("waiting", "v2", "confirmation");
+    assert!(ops.sync().confirmation.contains("`name: shop_data`"), "{}", ops.sync().confirmation);
+    ops.act(SyncAction::Confirm).run(30).assert("synced", "v3", "");
+    // The old volume still has its data.
+    ops.push(&shop("v2", "shop_data")).run(30).assert("synced", "v2", "");
+}
+
+#[test]
 fn moving_a_service_to_empty_volumes_needs_confirmation() {
     for (volume, asks) in [("news_data", true), ("blog_data", false)] {
         let mut ops =
