@@ -29,6 +29,17 @@ pub fn active_users(state: &State, name: &str) -> BTreeSet<String> {
         .collect()
 }
 
+/// The services and cron jobs without a manifest that mount a volume, even if they are stopped. They do not depend on
+/// a claim, so they expect its data when they start again.
+pub fn native_users(state: &State, name: &str) -> BTreeSet<String> {
+    let is_native = |user: &&str| {
+        let service = state.service_by_name(user).map(|it| &it.declaration);
+        let declaration = service.or(state.cron_job(user).map(|it| &it.declaration)).and_then(Option::as_ref);
+        declaration.is_none_or(|it| !it.origin.starts_with(crate::model::Manifest::ORIGIN_PREFIX))
+    };
+    VolumeIndex::new(state).services(name).into_iter().filter(is_native).map(str::to_owned).collect()
+}
+
 /// Whether a service is neither scaled to zero nor a job that has ended.
 pub fn has_work(state: &State, service: &Service) -> bool {
     if !service.spec.mode.is_job() {
@@ -65,7 +76,7 @@ pub(crate) fn delete(
     retention: Duration,
     now: Timestamp,
 ) -> Result<Change, Rejection> {
-    let users = active_users(state, &listed.name);
+    let users = &active_users(state, &listed.name) | &native_users(state, &listed.name);
     if !users.is_empty() {
         return Err(Rejection::FailedPrecondition(format!(
             "volume {} is used by {}",

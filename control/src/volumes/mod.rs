@@ -12,7 +12,7 @@ mod switches;
 mod warnings;
 
 pub use crate::model::VOLUMES_MAX;
-pub use deletion::{active_users, has_work};
+pub use deletion::{active_users, has_work, native_users};
 pub use inventory::{
     VolumeListing, data_loss_warnings, list_volumes, moving_group_volumes, node_with_copy,
     used_by_other_owners,

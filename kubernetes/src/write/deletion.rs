@@ -14,7 +14,7 @@ use rswarm_control::admission::{Done, Rejection, Request, VolumeAction, preview_
 use rswarm_control::model::{Manifest, local_name, namespace_of, qualify};
 use rswarm_control::namespaces::lasting_objects;
 use rswarm_control::state::State;
-use rswarm_control::volumes::{active_users, has_work, list_volumes};
+use rswarm_control::volumes::{active_users, has_work, list_volumes, native_users};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +43,11 @@ pub(super) fn find_user(state: &State, key: &ObjectKey) -> Option<String> {
             || state.service_by_name(&name).is_some_and(|it| has_work(state, it));
         runs && mounts(&stored::parse(it))
     });
-    workload.map(|it| key_of(it).to_string()).or_else(|| active_users(state, &volume_of(key)).pop_first())
+    let volume = volume_of(key);
+    workload
+        .map(|it| key_of(it).to_string())
+        .or_else(|| active_users(state, &volume).pop_first())
+        .or_else(|| native_users(state, &volume).pop_first())
 }
 
 impl Planner<'_> {
@@ -56,6 +60,14 @@ impl Planner<'_> {
             derived.into_iter().for_each(|it| self.store_derived(it));
         }
         let is_guarded = write.deletes_volumes && self.manifests.contains_key(key);
+        if is_guarded
+            && key.kind == CLAIM
+            && let Some(user) = native_users(state, &volume_of(key)).first()
+        {
+            return Err(Rejection::FailedPrecondition(format!(
+                "{key} holds the data of {user}, which has no manifest; remove that or its mount first, or keep the data with `rswarm delete -f`"
+            )));
+        }
         match key.kind.as_str() {
             "Namespace" if is_guarded => return self.delete_namespace(key),
             CLAIM | VOLUME if is_guarded => match find_user(state, key) {

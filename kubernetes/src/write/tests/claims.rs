@@ -236,3 +236,20 @@ fn a_persistent_volume_is_deleted_only_after_its_claim() {
     cluster.follow_up(1);
     assert_eq!([VOLUME, CLAIM].map(|kind| cluster.column(kind, "kind")), ["", ""]);
 }
+
+#[test]
+fn deleting_a_claim_keeps_the_data_of_a_stopped_native_service() {
+    use rswarm_control::model::{ContainerSpec, ServiceSpec};
+    let mut cluster = Cluster::with_data(api(&(claim("") + &database())), &["data"]);
+    cluster.write(deletion(CLAIM, "data"));
+    let mounts = cluster.service("db").spec.task.containers[0].mounts.clone();
+    let spec = ServiceSpec::new("native", 0, ContainerSpec { mounts, ..ContainerSpec::new("app") });
+    cluster.submit(&Request::CreateService { spec, networks: Vec::new() });
+    cluster.write(deletion("Deployment", "db"));
+    cluster.follow_up(1);
+    cluster.assert_rejects(&Caller::root(), deletion(CLAIM, "data"), "holds the data of native");
+    assert_eq!(cluster.storage(), ["data"; 2]);
+    cluster.submit(&Request::RemoveService { service: "native".into() });
+    cluster.write(deletion(CLAIM, "data"));
+    assert_eq!(cluster.storage(), [""; 2]);
+}
