@@ -33,7 +33,8 @@ def deploy(cluster):
 
 
 def kubectl(cluster: Kubernetes | Rswarm) -> None:
-    client = ["kubectl", "--kubeconfig", cluster.client_config(), "--cache-dir", f"{TOP}/run/kubectl"]
+    client = [f"{TOP}/conda/bin/kubectl", "--kubeconfig", cluster.client_config(),
+              "--cache-dir", f"{TOP}/run/kubectl"]
     with open(f"{TOP}/deployment.json", "w") as file:
         json.dump(deployment("applied", REPLICAS), file)
     until(lambda: sh(*client, "apply", "--dry-run=client", "-f", file.name), 30, "the API")  # Fills kubectl's cache.
