@@ -251,3 +251,23 @@ fn kubectl_migrates_to_server_side_apply_and_diffs_only_changes() {
         admin.expect(script, text);
     }
 }
+
+#[test]
+fn concurrent_writes_all_succeed() {
+    let Some(sandbox) = has_program("kubectl").then(Sandbox::open).flatten() else { return };
+    let nodes = cluster(&sandbox, 1, 0);
+    let admin = KubeUser::new(&nodes[0], "admin");
+    admin.expect(
+        "kubectl create configmap shared; for n in {1..6}; do kubectl create ns team-$n; done",
+        "created",
+    );
+    // Each first workload needs the network that namespaces share, and each patch must start from the latest version.
+    for script in [
+        "seq 6 | xargs -P0 -I@ kubectl create -n team-@ deploy web --image rswarm/demo --replicas 0",
+        "seq 6 | xargs -P0 -I@ kubectl expose -n team-@ deploy web --type NodePort --port 80",
+        r#"seq 24 | xargs -P0 -I@ kubectl patch configmap shared -p '{"data": {"key-@": "x"}}'"#,
+    ] {
+        admin.expect(script, "");
+    }
+    admin.expect("kubectl get configmap shared -o go-template='{{len .data}} keys'", "24 keys");
+}
