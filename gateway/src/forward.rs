@@ -137,8 +137,10 @@ impl Gateway {
         while failures < ATTEMPTS_MAX {
             // Tasks may have been replaced while the request waited.
             let newest = (!tried.is_empty()).then(|| self.view());
-            let service = newest.as_ref().map_or(Some(service), |view| view.service_named(&service.name));
-            let service = service.filter(|_| target.port != 0).ok_or(Failure::NoTask)?;
+            let found = newest.as_ref().map_or(Some((service, target)), |view| {
+                view.retry_target(&service.name, delivery.route, target)
+            });
+            let (service, target) = found.filter(|(_, target)| target.port != 0).ok_or(Failure::NoTask)?;
             let number = self.random_number();
             let untried = preferred
                 .take()

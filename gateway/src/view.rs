@@ -151,6 +151,27 @@ impl RoutingView {
         self.router.is_ambiguous(request)
     }
 
+    /// The service and the target for a retry. A route may have moved to another service of its namespace.
+    pub(crate) fn retry_target(
+        &self,
+        name: &str,
+        route: Option<&Route>,
+        target: Target,
+    ) -> Option<(&Service, Target)> {
+        let own = self.service_named(name).map(|service| (service, target));
+        let Some(route) = route.filter(|route| own.is_none_or(|(it, _)| !it.routes.contains(route))) else {
+            return own;
+        };
+        let namespace = name.split_once('/').map(|it| it.0);
+        let mut siblings =
+            self.services.iter().filter(|it| it.name.split_once('/').map(|it| it.0) == namespace);
+        let is_moved = |it: &&Route| {
+            it.rule == route.rule
+                && **it == Route { target: Target { port: it.target.port, ..target }, ..route.clone() }
+        };
+        siblings.find_map(|service| Some((service, service.routes.iter().find(is_moved)?.target))).or(own)
+    }
+
     pub(crate) fn service_named(&self, name: &str) -> Option<&Service> {
         self.services.iter().find(|service| service.name == name)
     }

@@ -23,7 +23,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
     port_socket::PortSocket,
-    stream_header::{CONNECTED, Request, StreamHeader},
+    stream_header::{CONNECTED, NOT_PUBLISHED, Request, StreamHeader},
 };
 use crate::{
     handover::Handover,
@@ -309,6 +309,10 @@ impl Ingress {
         };
         if !self.is_published(&request) {
             tracing::debug!(%peer, target = %request.target, "target is not a local backend of a published port");
+            if stream.sender.send(Bytes::from_static(&[NOT_PUBLISHED])).await.is_ok() {
+                // An error only means that the peer is gone.
+                let _ = stream.sender.finish().await;
+            }
             return;
         }
         if request.protocol == Protocol::Udp {

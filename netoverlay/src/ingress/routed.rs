@@ -132,7 +132,9 @@ impl Ingress {
             .map_err(|_| ReachError::Timeout)?;
         let stream = opened.map_err(|error| match error {
             Unreachable::Open(error) => ReachError::NodeUnreachable(error),
-            Unreachable::Reset(_) | Unreachable::Refused => ReachError::RemoteRefused,
+            Unreachable::Reset(_) | Unreachable::Refused | Unreachable::NotPublished => {
+                ReachError::RemoteRefused
+            }
         })?;
         Ok(TaskConnection::Remote(RelayedStream(stream)))
     }

@@ -11,6 +11,8 @@ use crate::{
 
 /// The response to a request whose task accepted the connection.
 pub(super) const CONNECTED: u8 = 1;
+/// The response to a request whose task is no backend in this node's table. Older nodes just close the stream.
+pub(super) const NOT_PUBLISHED: u8 = 2;
 const VERSION: u8 = 1;
 const TCP: u8 = 6;
 const UDP: u8 = 17;

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     CONNECT_TIMEOUT, CONNECTIONS_MAX, Ingress,
-    stream_header::{CONNECTED, Request},
+    stream_header::{CONNECTED, NOT_PUBLISHED, Request},
 };
 use crate::{
     decide::{
@@ -39,6 +39,10 @@ use crate::{
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// How long a client waits for disconnected nodes to reconnect, if no connected node has a task that accepts.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a client waits for this node and those of the tasks to agree on the backends of a port.
+const TABLE_SKEW_MAX: Duration = Duration::from_secs(2);
+/// The delay between its attempts meanwhile.
+const TABLE_SKEW_DELAY: Duration = Duration::from_millis(20);
 /// The maximum number of failovers to another task for one client.
 const FAILOVERS_MAX: usize = 8;
 
@@ -58,6 +62,8 @@ pub(super) enum Unreachable {
     Reset(#[from] Reset),
     #[error("connection refused")]
     Refused,
+    #[error("that node has another table")]
+    NotPublished,
 }
 
 /// A failed attempt to reach a task.
@@ -65,6 +71,14 @@ struct FailedAttempt {
     reason: String,
     /// Whether there was no connection to the task's node.
     was_disconnected: bool,
+    /// Whether the task's node has an older or a newer table.
+    has_table_skew: bool,
+}
+
+impl FailedAttempt {
+    fn new(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), was_disconnected: false, has_table_skew: false }
+    }
 }
 
 /// The task side of a relayed connection.
@@ -250,18 +264,35 @@ impl Ingress {
         }
     }
 
-    /// Finds a task that accepts the connection. The tasks are tried in order; after [`ATTEMPT_DELAY`] without a
-    /// response, the next one is tried in parallel.
+    /// Finds a task that accepts the connection, even while a change replaces all backends of the port at once.
     async fn find(
         &self,
         call: ClientAddresses,
         port: Binding,
         excluded: &Excluded,
     ) -> Result<(Backend, Upstream), String> {
+        let deadline = Instant::now() + TABLE_SKEW_MAX;
+        loop {
+            match self.try_backends(call, port, excluded).await {
+                Err(error) if error.has_table_skew && Instant::now() < deadline => {}
+                result => return result.map_err(|error| error.reason),
+            }
+            tokio::time::sleep(TABLE_SKEW_DELAY).await;
+        }
+    }
+
+    /// Tries the backends of the current table in order; after [`ATTEMPT_DELAY`] without a
+    /// response, the next one is tried in parallel.
+    async fn try_backends(
+        &self,
+        call: ClientAddresses,
+        port: Binding,
+        excluded: &Excluded,
+    ) -> Result<(Backend, Upstream), FailedAttempt> {
         let mut updates = self.view.clone();
         let view = updates.borrow_and_update().clone();
         let Some(published) = view.port(Protocol::Tcp, port) else {
-            return Err("the port is no longer published".into());
+            return Err(FailedAttempt::new("the port is no longer published"));
         };
         let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
         let order = || -> VecDeque<Backend> {
@@ -281,19 +312,22 @@ impl Ingress {
                     next_at = Instant::now() + ATTEMPT_DELAY;
                 } else if trying.is_empty() {
                     let was_disconnected = errors.iter().any(|error| error.was_disconnected);
-                    if self
-                        .wait_for_reconnect(published, was_disconnected, &mut updates, reconnect_deadline)
-                        .await
+                    let has_table_skew = errors.iter().any(|error| error.has_table_skew);
+                    if !has_table_skew
+                        && self
+                            .wait_for_reconnect(published, was_disconnected, &mut updates, reconnect_deadline)
+                            .await
                     {
                         waiting = order();
                         errors.clear();
                         continue;
                     }
-                    return Err(if errors.is_empty() {
+                    let reason = if errors.is_empty() {
                         format!("service {} has no task that accepts connections", published.service)
                     } else {
                         errors.into_iter().map(|error| error.reason).collect::<Vec<_>>().join("; ")
-                    });
+                    };
+                    return Err(FailedAttempt { reason, was_disconnected, has_table_skew });
                 }
             }
             tokio::select! {
@@ -305,7 +339,7 @@ impl Ingress {
                     }
                 },
                 () = sleep_until(next_at), if !waiting.is_empty() => {}
-                () = sleep_until(deadline) => return Err("timed out connecting to a task".into()),
+                () = sleep_until(deadline) => return Err(FailedAttempt::new("timed out connecting to a task")),
             }
         }
     }
@@ -317,10 +351,8 @@ impl Ingress {
         call: ClientAddresses,
     ) -> Result<(Backend, Upstream), FailedAttempt> {
         let target = port.target(&backend);
-        let error = |why: &dyn std::fmt::Display| FailedAttempt {
-            reason: format!("{target} on {}: {why}", backend.node),
-            was_disconnected: false,
-        };
+        let error =
+            |why: &dyn std::fmt::Display| FailedAttempt::new(format!("{target} on {}: {why}", backend.node));
         let mut upstream = if backend.node == self.node {
             let task = self.connector.connect(port.network, call.from, target).await;
             Upstream::Local(task.map_err(|source| error(&source))?)
@@ -330,7 +362,8 @@ impl Ingress {
             let stream = self.open_remote_stream(&backend.node, request).await;
             Upstream::Remote(stream.map_err(|source| {
                 let was_disconnected = matches!(source, Unreachable::Open(OpenError::NotConnected));
-                FailedAttempt { was_disconnected, ..error(&source) }
+                let has_table_skew = matches!(source, Unreachable::NotPublished);
+                FailedAttempt { was_disconnected, has_table_skew, ..error(&source) }
             })?)
         };
         if port.proxy_protocol {
@@ -377,6 +410,7 @@ impl Ingress {
                 stream.receiver.put_back(response);
                 Ok(stream)
             }
+            Some(response) if response.first() == Some(&NOT_PUBLISHED) => Err(Unreachable::NotPublished),
             _ => Err(Unreachable::Refused),
         }
     }
