@@ -220,7 +220,8 @@ pub type PortMap = BTreeMap<(Protocol, u16), u16>;
 /// What a named endpoint of a service resolves to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NamedEndpoint {
-    /// A virtual IP that accepts only these ports.
+    /// A virtual IP that accepts only these ports. Endpoints with the same name can share it, and it then leads to the
+    /// tasks of all their services.
     Mapped(Ipv4Addr, PortMap),
     /// The service's backends.
     Headless {
@@ -474,9 +475,13 @@ impl Table {
                 format!("address {} of network {}", endpoint.address, endpoint.network)
             })?;
         }
+        let mut shared = BTreeSet::new();
         for service in &self.services {
-            for (vip, _) in service.vips() {
+            for (vip, ports) in service.vips() {
                 check_address(service.network, vip)?;
+                if ports.is_some() && !shared.insert((service.network, vip, service.endpoint_at(vip))) {
+                    continue;
+                }
                 twice(addresses.insert((service.network, vip)), &|| {
                     format!("address {vip} of network {}", service.network)
                 })?;

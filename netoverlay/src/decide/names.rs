@@ -11,7 +11,7 @@ mod named;
 mod srv;
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
@@ -300,7 +300,17 @@ impl NameTable {
         let entries = || ranked.iter().filter(|(rank, _)| rank == best).map(|(_, entry)| *entry);
         Some(match entries().find_map(|entry| entry.cname.clone()) {
             Some(target) => Found::Cname(target),
-            None => Found::Addresses(entries().flat_map(|entry| &entry.addresses).copied().collect()),
+            None => {
+                // Services can share a virtual IP.
+                let mut seen = HashSet::new();
+                Found::Addresses(
+                    entries()
+                        .flat_map(|entry| &entry.addresses)
+                        .copied()
+                        .filter(|it| seen.insert(*it))
+                        .collect(),
+                )
+            }
         })
     }
 }

@@ -64,6 +64,8 @@ impl Policy {
         let mut listed: BTreeMap<&str, bool> = BTreeMap::new();
         // The key of the rules for each task in a subset; `None` if it is open.
         let mut subset_keys: BTreeMap<Ipv4Addr, Option<Arc<str>>> = BTreeMap::new();
+        let (mut vips, mut open_vips) = (BTreeSet::new(), BTreeSet::new());
+        let mut has_shared_vip = false;
         for service in services() {
             let own = allowed_clients(&service.access, network);
             listed.insert(&service.name, own.is_some());
@@ -78,12 +80,21 @@ impl Policy {
             let name: Arc<str> = service.name.as_str().into();
             policy.rules.extend(own.map(|it| (name.clone(), it.iter().cloned().collect())));
             for (vip, ports) in service.vips() {
-                let Some(rules) = vip_rules(service, network, vip, ports) else { continue };
+                has_shared_vip |= !vips.insert(vip);
+                let Some(rules) = vip_rules(service, network, vip, ports) else {
+                    open_vips.insert(vip);
+                    continue;
+                };
                 let is_plain = ports.is_none() && service.subsets.is_empty();
                 let key = if is_plain { name.clone() } else { vip.to_string().into() };
                 policy.protected_addresses.insert(vip, key.clone());
-                policy.rules.insert(key, rules);
+                policy.rules.entry(key).or_default().extend(rules);
             }
+        }
+        // A shared virtual IP accepts what any of its services allows, and the chosen task's rules apply afterward.
+        policy.checks_translated |= has_shared_vip && !policy.protected_addresses.is_empty();
+        for key in open_vips.iter().filter_map(|vip| policy.protected_addresses.remove(vip)) {
+            policy.rules.remove(&key);
         }
         let closed = |endpoint: &Endpoint| match &endpoint.service {
             None => network.isolated,

@@ -40,6 +40,21 @@ pub struct Vip {
 }
 
 impl Vip {
+    /// Adds the tasks of another service with the same virtual IP. Tasks without a port only keep their connections.
+    pub(crate) fn merge(&mut self, mut other: Self) {
+        for &task in other.backends.iter().chain(&other.draining).chain(&other.closed) {
+            self.task_ports.extend(other.ports_of(task).map(|ports| (task, ports.clone())));
+        }
+        self.backends.append(&mut other.backends);
+        self.draining.append(&mut other.draining);
+        self.closed.append(&mut other.closed);
+        self.affinity |= other.affinity;
+        let has_no_port = |task: &Ipv4Addr| self.ports_of(*task).is_some_and(PortMap::is_empty);
+        let mut unused = BTreeSet::from_iter(self.backends.iter().copied().filter(has_no_port));
+        self.backends = &self.backends - &unused;
+        self.draining.append(&mut unused);
+    }
+
     /// The port map for connections to a task.
     pub(super) fn ports_of(&self, task: Ipv4Addr) -> Option<&PortMap> {
         self.task_ports.get(&task).or(self.ports.as_ref())

@@ -560,11 +560,20 @@ fn backends(view: &View, address_nodes: &AddressNodes<'_>, node: &NodeId, networ
             ports: ports.cloned(),
         }
     });
+    let mut merged: Vec<Vip> = vips.collect();
+    merged.sort_by_key(|vip| vip.address);
+    merged.dedup_by(|next, first| {
+        let is_shared = next.address == first.address;
+        if is_shared {
+            first.merge(next.clone());
+        }
+        is_shared
+    });
     let local = local::network(network);
     let policy =
         view.table.network(network).or(local.as_ref()).map(|network| Policy::new(&view.table, network));
     Backends {
-        vips: vips.collect(),
+        vips: merged,
         policy: policy.unwrap_or_default(),
         gateway: GatewayPorts::new(&view.table, node, network),
         outdated: view.table.generation == CACHED_GENERATION,
