@@ -3,6 +3,7 @@
 //! Services and networks get their allocations on admission, so they are never without them. Tasks get theirs in the
 //! leader's reconcile pass. A task's addresses are released when its terminal state is applied.
 
+pub(crate) mod cluster_ips;
 mod slots;
 
 use self::slots::SlotAddresses;
@@ -243,7 +244,7 @@ pub(crate) fn allocate_ports(
         .filter_map(|port| port.published.map(|published| (published, port.protocol)))
         .collect();
     let mut ports = Vec::new();
-    for (index, port) in spec.ports.iter().enumerate() {
+    for port in &spec.ports {
         let PortSpec { target, protocol, mode, proxy_protocol, host_ip, .. } = *port;
         let at = |published| PublishedPort { published, target, protocol, mode, proxy_protocol, host_ip };
         let published = match port.published {
@@ -268,14 +269,9 @@ pub(crate) fn allocate_ports(
                         && DYNAMIC_PORTS.contains(&p.published)
                         && !taken.contains(&(p.published, protocol))
                 };
-                // A named target port may have another number in a new pod template.
-                let renumbered = |p: &PublishedPort| {
-                    spec.subsets.iter().any(|it| it.port_targets.get(index) == Some(&p.target))
-                        && same(&PublishedPort { target, ..*p })
-                };
-                match reusable.iter().position(same).or_else(|| reusable.iter().position(renumbered)) {
+                match reusable.iter().position(same) {
                     Some(position) => reusable.remove(position).published,
-                    None => free_port(state, protocol, &taken)
+                    None => free_port(state, protocol, &taken, 0)
                         .ok_or("all ports from 30000 to 32767 are in use; specify one with `published`")?,
                 }
             }
@@ -286,15 +282,23 @@ pub(crate) fn allocate_ports(
     Ok(ports)
 }
 
-/// The lowest dynamic port that no service uses. This service's own ports are excluded too, since another of its
-/// port entries may keep them.
-fn free_port(state: &State, protocol: Protocol, taken: &BTreeSet<(u16, Protocol)>) -> Option<u16> {
+/// The first dynamic port, from an `offset` into the range, that is not `taken` and that no service uses. That excludes
+/// the ports of the service that asks, since another of its port entries may keep them.
+pub fn free_port(
+    state: &State,
+    protocol: Protocol,
+    taken: &BTreeSet<(u16, Protocol)>,
+    offset: usize,
+) -> Option<u16> {
     let in_use: BTreeSet<_> = state
         .services()
         .flat_map(|service| &service.endpoint.ports)
         .map(|port| (port.published, port.protocol))
         .collect();
     DYNAMIC_PORTS
+        .cycle()
+        .skip(offset % DYNAMIC_PORTS.len())
+        .take(DYNAMIC_PORTS.len())
         .filter(|port| !in_use.contains(&(*port, protocol)) && !taken.contains(&(*port, protocol)))
         .find(|port| node_listening_on(state, *port).is_none())
 }

@@ -113,6 +113,7 @@ pub mod volumes;
 pub mod worker;
 pub mod writers;
 
+pub use allocator::{cluster_ips::cluster_ip_holder, free_port};
 pub use control_loop::{ControlLoop, tick};
 pub use ids::{ClusterId, ContentId, NetworkId, NodeId, PayloadId, RaftId, ServiceId, TaskId};
 pub use liveness::Heartbeats;

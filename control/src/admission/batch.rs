@@ -3,6 +3,7 @@
 
 use super::{AdmissionResult, Rejection, Request, RequestResult, admit_as, audit};
 use crate::access::Caller;
+use crate::allocator::cluster_ips;
 use crate::model::{AccessRole, Grant};
 use crate::state::{Change, RequestId, State, Transaction};
 use crate::time::Timestamp;
@@ -106,8 +107,11 @@ fn run(
             }
         }
         if failed.len() == steps.len() {
-            let required = failed.into_iter().find(|(step, _)| !step.is_optional);
-            return required.map_or(Ok((all, transaction.state)), |(_, error)| Err(error));
+            if let Some((_, error)) = failed.into_iter().find(|(step, _)| !step.is_optional) {
+                return Err(error);
+            }
+            all.extend(cluster_ips::keep(state, &mut transaction)?);
+            return Ok((all, transaction.state));
         }
         steps = failed.into_iter().map(|(step, _)| step).collect();
     }

@@ -6,7 +6,7 @@
 use super::Rejection;
 use super::validate::invalid;
 use crate::ids::{NetworkId, NodeId};
-use crate::model::{ServiceSpec, local_name, same_namespace};
+use crate::model::{EndpointKind, ServiceSpec, local_name, same_namespace};
 use crate::spelling::sanitize_for_display;
 use crate::state::State;
 
@@ -71,6 +71,29 @@ pub(super) fn check(
 
 const SRV_RECORDS_MAX: usize = 256;
 
+fn check_pools(spec: &ServiceSpec) -> Result<(), Rejection> {
+    let named = &spec.endpoint.named;
+    for endpoint in named.iter().filter(|it| it.role().is_some()) {
+        let why = if matches!(endpoint.kind(), EndpointKind::Cname(_)) {
+            "a CNAME cannot be a frontend or a backend"
+        } else if spec.strategy.is_some_and(|it| it.canary.is_some()) {
+            "a pool balances across all tasks, so its services cannot have a canary"
+        } else if spec.endpoint.frontend().is_none() {
+            continue;
+        } else if named.len() > 1 || spec.mode.replicas() != Some(0) {
+            "a frontend needs its own service, with 0 replicas and no other endpoint"
+        } else if !spec.endpoint.allow.is_empty() {
+            "a frontend cannot have an allow list; give one to each backend"
+        } else if endpoint.ports().into_iter().flatten().any(|((port, _), target)| port != target) {
+            "a frontend cannot map ports; its backends do"
+        } else {
+            continue;
+        };
+        return invalid(format!("endpoint {}: {why}", endpoint.name()));
+    }
+    Ok(())
+}
+
 fn check_named_endpoints(spec: &ServiceSpec) -> Result<(), Rejection> {
     let named = &spec.endpoint.named;
     if named.len() > ENDPOINTS_MAX {
@@ -79,6 +102,7 @@ fn check_named_endpoints(spec: &ServiceSpec) -> Result<(), Rejection> {
     if named.iter().filter_map(|it| it.ports()).flatten().count() > MAPPED_PORTS_MAX {
         return invalid(format!("endpoint: too many mapped ports (maximum {MAPPED_PORTS_MAX} per service)"));
     }
+    check_pools(spec)?;
     let subsets = spec.endpoint.subsets.iter().map(|it| &it.named);
     for endpoints in subsets.chain([named]) {
         if endpoints.iter().flat_map(|it| it.srv()).count() > SRV_RECORDS_MAX {

@@ -5,13 +5,13 @@ use super::directory::{
     DeltaMismatch, DirectoryPart, EndpointDirectory, GATEWAY_SERVICE_ID, NetworkAddress, NodeEntry, Section,
     ServiceAccess, TaskEntry, TrafficState,
 };
-use super::names::{self, DiscoverySettings};
+use super::names::{self, DiscoverySettings, NamedEntry};
 use crate::diff::before_and_after;
 use crate::http::{self, HttpSource};
 use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::model::{
-    ChallengeResponse, DEFAULT_NAMESPACE, Health, Labels, Network, Node, NodeStatus, Observed, Service, Slot,
-    Task, namespace_of,
+    ChallengeResponse, DEFAULT_NAMESPACE, Health, Labels, Network, Node, NodeStatus, Observed, PoolRole,
+    Service, Slot, Task, namespace_of,
 };
 use crate::state::{Owner, State};
 use imbl::ordmap::DiffItem;
@@ -156,9 +156,11 @@ fn needs_exposed_ports(state: &State, service: &Service) -> bool {
     state.cluster().is_some_and(|cluster| http::has_traefik_labels(&cluster.settings, &service.spec))
 }
 
-/// Whether a service is reachable from outside the cluster's networks, or has routing labels.
+/// Whether a service may be reachable from outside the cluster's networks, or has routing labels.
 fn has_clients(state: &State, service: &Service) -> bool {
-    !service.endpoint.ports.is_empty() || is_routed(state, service)
+    !service.endpoint.ports.is_empty()
+        || is_routed(state, service)
+        || service.spec.endpoint.pooled(PoolRole::Backend).next().is_some()
 }
 
 /// Whether gateways need the service in their routing tables.
@@ -329,8 +331,8 @@ pub fn removes_backends(before: &State, after: &State) -> bool {
         before.service_map().diff(after.service_map()).any(|change| {
             let (old, new) = before_and_after(change);
             old.is_some()
-                && old.map(|it| (&it.endpoint, it.traffic_split()))
-                    != new.map(|it| (&it.endpoint, it.traffic_split()))
+                && old.map(|it| (&it.endpoint, &it.spec.endpoint.named, it.traffic_split()))
+                    != new.map(|it| (&it.endpoint, &it.spec.endpoint.named, it.traffic_split()))
         })
     };
     let serves = |task: &Arc<Task>| traffic_state(task) == TrafficState::Serving;
@@ -521,7 +523,9 @@ fn service_access(state: &State, service: &Service, part: DirectoryPart) -> Opti
             };
             let (http, http_labels) =
                 http_source.as_ref().filter(is_safe).map(HttpSource::for_released).unwrap_or_default();
+            let pooled = spec.named.iter().filter(|it| it.role().is_some());
             ServiceAccess {
+                named: pooled.map(|it| NamedEntry { endpoint: it.clone(), vip: None }).collect(),
                 ports: endpoint.ports.iter().filter(|port| port.host_ip.is_none()).copied().collect(),
                 bound_ports: endpoint.ports.iter().filter(|port| port.host_ip.is_some()).copied().collect(),
                 legacy_http_routes: http,

@@ -3,16 +3,17 @@
 
 use super::names::{self, DiscoverySettings, NamedEntry};
 use super::split::standby_versions;
-use super::subsets;
 use super::{
     Backend, EndpointTable, NetworkTable, PortOverride, PublishedPort, Route, RoutedService, ServiceEntry,
 };
+use super::{pools, subsets};
 use crate::http::HttpSource;
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::model::{
     self, Allow, ChallengeResponse, HttpRoute, Labels, Network, NodeStatus, PortMode, Slot, TaskSubset,
     TrafficSplit,
 };
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -105,7 +106,7 @@ pub struct ServiceAccess {
     pub wake_timeout: Option<Duration>,
     /// The name of the cron job, if it is one of its runs.
     pub run_of: Option<String>,
-    /// Its named endpoints; only in a network's part.
+    /// Its named endpoints; in [`DirectoryPart::Published`], only those in pools.
     pub named: Vec<NamedEntry>,
     /// The exceptions for some of its tasks. Their port targets follow `ports`, then `bound_ports`.
     pub subsets: Vec<TaskSubset>,
@@ -115,7 +116,7 @@ impl ServiceAccess {
     /// Whether every node accepts connections for the service.
     fn is_on_every_node(&self) -> bool {
         let has_port = self.ports.iter().chain(&self.bound_ports).any(|port| port.mode == PortMode::Ingress);
-        has_port || self.is_routed()
+        has_port || self.is_routed() || self.named.iter().any(|it| it.endpoint.role().is_some())
     }
 
     fn is_routed(&self) -> bool {
@@ -133,7 +134,7 @@ struct ExposedService<'a> {
     /// The exposed port of each backend's image; present only where routing needs it.
     exposed_ports: BTreeMap<Ipv4Addr, u16>,
     /// The subset of each task that has one.
-    subsets: BTreeMap<Ipv4Addr, &'a TaskSubset>,
+    subsets: BTreeMap<Ipv4Addr, Cow<'a, TaskSubset>>,
 }
 
 /// A network's number (VNI), and an address on it.
@@ -274,7 +275,9 @@ impl EndpointDirectory {
                 run_of: reached.run_of.clone(),
             }
         };
-        section.services.iter().map(entry).collect()
+        let mut services = Vec::from_iter(section.services.iter().map(entry));
+        pools::share_virtual_ips(&mut services);
+        services
     }
 
     /// The usable backends of a service. A canary at 0% is no substitute for suspect or unhealthy stable tasks, so
@@ -340,16 +343,19 @@ impl EndpointDirectory {
 
     fn exposed_services<'a>(&'a self, me: NodeId) -> Vec<ExposedService<'a>> {
         let Some(section) = self.sections.get(&DirectoryPart::Published) else { return Vec::new() };
-        let mut rows = group_by_service(section);
+        let all = group_by_service(section);
         let reached = |(service, access): (&ServiceId, &'a ServiceAccess)| {
-            let rows = rows.remove(service).unwrap_or_default();
+            let own = all.get(service).map_or(&[][..], Vec::as_slice);
+            let (rows, subsets) = match pools::backend_tasks(section, &all, access) {
+                Some((rows, subsets)) => (Cow::Owned(rows), subsets),
+                None => (Cow::Borrowed(own), subsets::by_address(&access.subsets, own)),
+            };
             let usable = self.listed_backends(&rows, access, me);
             let exposing = rows.iter().filter(|(_, row)| row.exposed_port != 0);
             let exposed_ports = exposing.map(|((_, address), row)| (*address, row.exposed_port)).collect();
             // All backends are on one network.
             let vni = usable.first().map_or(0, |(vni, _)| *vni);
             let backends = usable.into_iter().filter(|(on, _)| *on == vni).map(|(_, backend)| backend);
-            let subsets = subsets::by_address(&access.subsets, &rows);
             ExposedService {
                 service: *service,
                 access,

@@ -9,6 +9,7 @@ mod directory;
 #[cfg(test)]
 mod discovery_tests;
 mod names;
+mod pools;
 mod split;
 mod subsets;
 
@@ -22,6 +23,7 @@ pub use directory::{
     ServiceAccess, TaskEntry, TrafficState,
 };
 pub use names::{DiscoverySettings, NamedEntry};
+pub use pools::find_frontend;
 pub use split::remove_standby;
 pub use subsets::{PortOverride, Selection};
 

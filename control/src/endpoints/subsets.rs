@@ -3,6 +3,7 @@
 use super::directory::{NetworkAddress, Section, TaskEntry};
 use super::{Backend, ServiceEntry};
 use crate::model::{Service, TaskSelector, TaskSubset};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
@@ -69,9 +70,9 @@ pub(super) fn select<'a>(
 pub(super) fn by_address<'a>(
     subsets: &'a [TaskSubset],
     rows: &[(NetworkAddress, TaskEntry)],
-) -> BTreeMap<Ipv4Addr, &'a TaskSubset> {
+) -> BTreeMap<Ipv4Addr, Cow<'a, TaskSubset>> {
     let find = |((_, address), row): &(NetworkAddress, TaskEntry)| {
-        Some((*address, subsets.iter().find(|it| it.tasks.matches(row.template, row.slot))?))
+        Some((*address, Cow::Borrowed(subsets.iter().find(|it| it.tasks.matches(row.template, row.slot))?)))
     };
     rows.iter().filter_map(find).collect()
 }
@@ -83,6 +84,7 @@ pub(super) fn for_published(service: &Service) -> Vec<TaskSubset> {
         targets.sort_by_key(|(port, _)| port.host_ip.is_some());
         TaskSubset {
             tasks: subset.tasks.clone(),
+            named: subset.named.iter().filter(|it| it.role().is_some()).cloned().collect(),
             port_targets: targets.into_iter().map(|(_, target)| *target).collect(),
             route_targets: subset.route_targets.clone(),
             ..TaskSubset::default()
@@ -96,7 +98,7 @@ pub(super) fn for_published(service: &Service) -> Vec<TaskSubset> {
 pub(super) fn route_overrides(
     ports: &[u16],
     backends: &[Backend],
-    subsets: &BTreeMap<Ipv4Addr, &TaskSubset>,
+    subsets: &BTreeMap<Ipv4Addr, Cow<'_, TaskSubset>>,
 ) -> Vec<PortOverride> {
     let mut overrides = Vec::new();
     for Backend { address, .. } in backends {

@@ -1,6 +1,6 @@
 //! The names, addresses and ports at which a service is reached.
 
-use super::{Allow, HttpRoute, NamedEndpoint};
+use super::{Allow, HttpRoute, NamedEndpoint, PoolRole};
 use crate::ids::NetworkId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -125,6 +125,16 @@ impl EndpointSpec {
     /// The named endpoint with this name.
     pub fn find_named(&self, name: &str) -> Option<&NamedEndpoint> {
         self.named.iter().find(|it| it.name().eq_ignore_ascii_case(name))
+    }
+
+    /// The named endpoints that have this role in a pool.
+    pub fn pooled(&self, role: PoolRole) -> impl Iterator<Item = &NamedEndpoint> {
+        self.named.iter().filter(move |it| it.role() == Some(role))
+    }
+
+    /// The endpoint that makes the service the frontend of a pool.
+    pub fn frontend(&self) -> Option<&NamedEndpoint> {
+        self.pooled(PoolRole::Frontend).next()
     }
 
     /// Whether clients outside of the cluster reach the service.

@@ -96,7 +96,7 @@ pub use identity::{AccessRole, Grant, Identity, IdentityKind};
 pub use image_volumes::{image_volume_paths, is_generated_volume_name};
 pub use manifest::{Manifest, TemplateRevision};
 pub use name::*;
-pub use named_endpoint::{EndpointKind, InvalidEndpoint, NamedEndpoint};
+pub use named_endpoint::{EndpointKind, InvalidEndpoint, NamedEndpoint, PoolRole};
 pub use namespace::*;
 pub use network::{CLUSTER_NETWORK, HOST_NETWORK, Network};
 pub use node::{Availability, Description, HTTP_LABEL, Node, NodeCondition, NodeStatus, Role};

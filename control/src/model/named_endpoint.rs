@@ -14,6 +14,17 @@ pub struct NamedEndpoint {
     name: String,
     kind: EndpointKind,
     srv: BTreeMap<String, u16>,
+    role: Option<PoolRole>,
+}
+
+/// The role of an endpoint in a pool, which balances connections across the tasks of several services. A pool consists
+/// of the endpoints of one namespace that have a role and the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PoolRole {
+    /// Its service has no tasks. Its virtual IP, published ports and routes lead to the backends: `frontend`.
+    Frontend,
+    /// Its service's tasks get the frontend's connections: `backend`.
+    Backend,
 }
 
 /// What a named endpoint resolves to.
@@ -45,7 +56,7 @@ impl NamedEndpoint {
     /// # Errors
     /// If a name or a port is invalid.
     pub fn new(name: &str, kind: EndpointKind) -> Result<Self, InvalidEndpoint> {
-        let endpoint = Self { name: name.to_ascii_lowercase(), kind, srv: BTreeMap::new() };
+        let endpoint = Self { name: name.to_ascii_lowercase(), kind, srv: BTreeMap::new(), role: None };
         let why = match &endpoint.kind {
             _ if !is_label(name) => "the name must be a DNS label: 1 to 63 letters, digits, `-` and `_`",
             EndpointKind::Cname(host) if host.len() > 253 || !host.split('.').all(is_label) => {
@@ -78,6 +89,31 @@ impl NamedEndpoint {
         Err(InvalidEndpoint { text: self.to_string(), why })
     }
 
+    /// Adds the endpoint to the pool of its name.
+    pub fn set_role(&mut self, role: PoolRole) {
+        self.role = Some(role);
+    }
+
+    /// Its role, if it belongs to a pool.
+    pub fn role(&self) -> Option<PoolRole> {
+        self.role
+    }
+
+    /// The container port at which this endpoint serves a port of `frontend`, if it is one of its backends. Headless
+    /// endpoints have no port map, so their SRV records relate the ports.
+    pub fn backend_port(&self, frontend: &Self, port: u16, protocol: Protocol) -> Option<u16> {
+        if self.role != Some(PoolRole::Backend) || self.name != frontend.name {
+            return None;
+        }
+        if let Some(ports) = self.ports() {
+            return ports.get(&(port, protocol)).copied();
+        }
+        let suffix = format!("_{protocol}");
+        let (label, _) =
+            frontend.srv.iter().find(|(label, own)| **own == port && label.ends_with(&suffix))?;
+        self.srv.get(label).copied()
+    }
+
     /// The port of each SRV record, by the labels that precede the endpoint's name.
     pub fn srv(&self) -> &BTreeMap<String, u16> {
         &self.srv
@@ -107,10 +143,15 @@ impl FromStr for NamedEndpoint {
 
     fn from_str(text: &str) -> Result<Self, InvalidEndpoint> {
         let (name, kind) = text.split_once('=').unwrap_or((text, ""));
+        let (kind, role) = match kind.rsplit_once(',') {
+            Some((kind, "frontend")) => (kind, Some(PoolRole::Frontend)),
+            Some((kind, "backend")) => (kind, Some(PoolRole::Backend)),
+            _ => (kind, None),
+        };
         let (records, items): (Vec<_>, Vec<_>) = kind.split(',').partition(|it| it.starts_with('_'));
         let kind =
             parse_kind(&items.join(",")).map_err(|why| InvalidEndpoint { text: text.to_owned(), why })?;
-        records.into_iter().try_fold(Self::new(name, kind)?, |endpoint, record| {
+        records.into_iter().try_fold(Self { role, ..Self::new(name, kind)? }, |endpoint, record| {
             let (label, port) = record.split_once('=').unwrap_or((record, ""));
             endpoint.with_srv(label, port.parse().unwrap_or(0))
         })
@@ -131,7 +172,12 @@ impl fmt::Display for NamedEndpoint {
                 f.write_str(&Vec::from_iter(ports).join(","))
             }
         }?;
-        self.srv.iter().try_for_each(|(label, port)| write!(f, ",{label}={port}"))
+        self.srv.iter().try_for_each(|(label, port)| write!(f, ",{label}={port}"))?;
+        f.write_str(match self.role {
+            Some(PoolRole::Frontend) => ",frontend",
+            Some(PoolRole::Backend) => ",backend",
+            None => "",
+        })
     }
 }
 
@@ -176,6 +222,8 @@ mod tests {
             ("db=headless,unready", "db=headless,unready"),
             ("db=cname:db.example.com.", "db=cname:db.example.com"),
             ("db=none", "db=none"),
+            ("db=none,backend", "db=none,backend"),
+            ("db=80,_a._tcp=80,frontend", "db=80:80/tcp,_a._tcp=80,frontend"),
             ("db=headless,_Peer._tcp=7000,_udp=53", "db=headless,_peer._tcp=7000,_udp=53"),
         ] {
             let endpoint: NamedEndpoint = text.parse().expect(text);

@@ -292,6 +292,16 @@ impl<'a> RouteInspector<'a> {
     }
 
     fn task_problem(&self, service: &Service, name: String, port: u16) -> Option<RouteProblem> {
+        if let Some(frontend) = service.spec.endpoint.frontend() {
+            let others = self.state.services().filter(|it| same_namespace(&it.spec.name, &service.spec.name));
+            let problems = others.filter_map(|backend| {
+                let endpoint = backend.spec.endpoint.find_named(frontend.name())?;
+                let port = endpoint.backend_port(frontend, port, Protocol::Tcp)?;
+                Some(self.task_problem(backend, backend.spec.name.clone(), port))
+            });
+            // One backend without a problem is enough.
+            return problems.min().unwrap_or(Some(RouteProblem::ScaledToZero(name)));
+        }
         let is_ready = |task: &&Task| task.is_wanted() && task.is_serving() && !self.state.is_lost(task);
         let ready: Vec<&Task> = self.state.tasks_of(service.id).map(AsRef::as_ref).filter(is_ready).collect();
         if service.spec.task.is_on_host() {

@@ -4,7 +4,7 @@ use super::route_ports::TargetPorts;
 use rswarm_control::endpoints as cluster_table;
 use rswarm_control::ids::{NetworkId, NodeId, ServiceId};
 use rswarm_control::model::{
-    Allow, EndpointKind, NamedEndpoint, Protocol, TaskSelector, TrafficSplit, local_name,
+    Allow, EndpointKind, NamedEndpoint, Protocol, TaskSelector, TrafficSplit, local_name, same_namespace,
 };
 use rswarm_control::policy;
 use rswarm_netoverlay::table as overlay;
@@ -57,6 +57,9 @@ pub fn to_overlay_table(
         let has_allow_lists = entry.services.iter().any(|service| {
             !service.allow_list.is_empty() || service.subsets.iter().any(|it| !it.allow.is_empty())
         });
+        let frontends = Vec::from_iter(entry.services.iter().filter_map(|it| {
+            Some((&it.name, &cluster_table::find_frontend(&it.named)?.endpoint, targets.get(&it.service)?))
+        }));
         for service in &entry.services {
             // Tables from older versions contain no names.
             let is_unnamed = |it: &&cluster_table::Backend| {
@@ -67,9 +70,22 @@ pub fn to_overlay_table(
                 names.insert(*address, vec![format!("{name}.{slot}"), format!("{slot}.{name}")]);
             }
             service_names.insert(service.service, service.name.as_str().into());
-            let route_ports = targets.get(&service.service).cloned().unwrap_or_default();
+            // The container ports to which the routes of a frontend lead.
+            let pooled_ports = |endpoint: &NamedEndpoint| {
+                let mut found = Vec::new();
+                for (_, frontend, ports) in frontends.iter().filter(|it| same_namespace(it.0, &service.name))
+                {
+                    found.extend(
+                        ports.iter().filter_map(|it| endpoint.backend_port(frontend, *it, Protocol::Tcp)),
+                    );
+                }
+                found
+            };
+            let mut route_ports = targets.get(&service.service).cloned().unwrap_or_default();
+            route_ports.extend(service.named.iter().flat_map(|it| pooled_ports(&it.endpoint)));
             let subset = |(subset, tasks): (&rswarm_control::model::TaskSubset, BTreeSet<Ipv4Addr>)| {
-                let route_ports = subset.route_targets.iter().copied().filter(|port| *port != 0).collect();
+                let own = subset.route_targets.iter().copied().filter(|port| *port != 0);
+                let route_ports = own.chain(subset.named.iter().flat_map(pooled_ports)).collect();
                 overlay::Subset {
                     access: access_policy(entry.network.isolated, &subset.allow, &route_ports),
                     named: subset

@@ -51,6 +51,12 @@ pub fn admit_as(
             specs::check_declared(&guard, set)?;
         }
     }
+    if matches!(
+        operation(request),
+        Request::RollbackSet { .. } | Request::ChangeSync { action: super::SyncAction::Rollback { .. }, .. }
+    ) {
+        crate::allocator::cluster_ips::keep_after(state, &mut changes, now)?;
+    }
     if let Some(name) = verified {
         author::set(&mut changes, &name);
     }

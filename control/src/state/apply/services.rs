@@ -53,6 +53,15 @@ impl Transaction {
     ) -> Result<(), StaleProposal> {
         let old = self.service_at_version(id, version)?;
         self.check_service(id, spec, endpoint)?;
+        // Moving a cluster IP is no revision of either service.
+        let moves_address = *endpoint != old.endpoint && *spec == old.spec && rollback.is_none();
+        if moves_address && self.state.feature_level() >= crate::level::NAMED_ENDPOINTS {
+            let service = Service { endpoint: endpoint.clone(), ..Service::clone(&old) };
+            self.state.unindex_service(&old);
+            self.state.index_service(&service);
+            self.put_service(service);
+            return Ok(());
+        }
         let canary = old.next_canary(spec, rollback.is_some());
         let has_options = spec.strategy.is_some_and(|it| it.once != Default::default());
         let spec = &spec.without_update_options();

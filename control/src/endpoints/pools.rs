@@ -1,0 +1,67 @@
+//! Resolves [pools](PoolRole): a frontend's virtual IP, published ports and routes lead to its backends' tasks.
+
+use super::directory::{NetworkAddress, Section, ServiceAccess, TaskEntry};
+use super::{NamedEntry, ServiceEntry};
+use crate::ids::ServiceId;
+use crate::model::{NamedEndpoint, PoolRole, Protocol, TaskSubset, namespace_of, same_namespace};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+type Rows = Vec<(NetworkAddress, TaskEntry)>;
+
+/// The endpoint that makes a service the frontend of a pool.
+pub fn find_frontend(named: &[NamedEntry]) -> Option<&NamedEntry> {
+    named.iter().find(|it| it.endpoint.role() == Some(PoolRole::Frontend))
+}
+
+/// Gives backends the virtual IP of their frontend. They keep their own on a network that it has not joined.
+pub(super) fn share_virtual_ips(services: &mut [ServiceEntry]) {
+    let key = |service: &str, entry: &NamedEntry| {
+        (namespace_of(service).to_owned(), entry.endpoint.name().to_owned())
+    };
+    let vips = BTreeMap::from_iter(services.iter().filter_map(|service| {
+        let frontend = find_frontend(&service.named)?;
+        Some((key(&service.name, frontend), frontend.vip?))
+    }));
+    for ServiceEntry { name, named, .. } in services {
+        for entry in named.iter_mut().filter(|it| it.endpoint.role() == Some(PoolRole::Backend)) {
+            entry.vip = entry.vip.map(|own| vips.get(&key(name, entry)).copied().unwrap_or(own));
+        }
+    }
+}
+
+/// The tasks behind the published ports and routes of a frontend, each with its container ports for them. `None` if the
+/// service is no frontend.
+pub(super) fn backend_tasks<'a>(
+    section: &Section,
+    rows: &BTreeMap<ServiceId, Rows>,
+    access: &ServiceAccess,
+) -> Option<(Rows, BTreeMap<Ipv4Addr, Cow<'a, TaskSubset>>)> {
+    let frontend = &find_frontend(&access.named)?.endpoint;
+    let is_member = |it: &&NamedEndpoint| it.name() == frontend.name();
+    let (mut tasks, mut subsets) = (Vec::new(), BTreeMap::new());
+    for (id, service) in section.services.iter().filter(|(_, it)| same_namespace(&it.name, &access.name)) {
+        let Some(common) = service.named.iter().map(|it| &it.endpoint).find(is_member) else { continue };
+        for &(key, row) in rows.get(id).into_iter().flatten() {
+            let subset = service.subsets.iter().find(|it| it.tasks.matches(row.template, row.slot));
+            let Some(endpoint) = subset.map_or(Some(common), |it| it.named.iter().find(is_member)) else {
+                continue;
+            };
+            let target = |port, protocol| endpoint.backend_port(frontend, port, protocol).unwrap_or(0);
+            let ports = access.ports.iter().chain(&access.bound_ports);
+            let routes = access.http_source.iter().flat_map(|it| &it.routes);
+            let targets = TaskSubset {
+                port_targets: ports.map(|it| target(it.target, it.protocol)).collect(),
+                route_targets: routes.map(|it| target(it.port, Protocol::Tcp)).collect(),
+                ..TaskSubset::default()
+            };
+            if targets.port_targets.iter().chain(&targets.route_targets).any(|it| *it != 0) {
+                tasks.push((key, row));
+                subsets.insert(key.1, Cow::Owned(targets));
+            }
+        }
+    }
+    tasks.sort_by_key(|(key, _)| *key);
+    Some((tasks, subsets))
+}
