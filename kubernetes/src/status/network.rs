@@ -1,9 +1,10 @@
 //! The addresses of Services, Ingresses and HTTPRoutes, and the Endpoints and EndpointSlices of Services.
 
-use crate::json::{Json, items_mut, object_mut};
+use crate::json::{Json, object_mut};
 use crate::object::Object;
-use crate::translate::network::{protocol, selects, target_port};
-use rswarm_control::model::{Node, NodeStatus, PortMode, Service, namespace_of};
+use crate::translate::network::{selects, target_port};
+use rswarm_control::cluster_ip_holder;
+use rswarm_control::model::{Node, NodeStatus};
 use rswarm_control::state::State;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -67,41 +68,14 @@ pub(super) fn endpoint_slices(service: &Object, pods: &[Object]) -> Vec<Object> 
 }
 
 fn complete_service(state: &State, object: &mut Object) -> Value {
-    let name = object.name().to_owned();
-    let has_name = |it: &&Service| {
-        it.endpoint.named_vips.contains_key(&name) && namespace_of(&it.spec.name) == object.namespace()
-    };
-    let mut holders: Vec<&Service> = state.services().map(AsRef::as_ref).filter(has_name).collect();
-    holders.sort_by_key(|it| {
-        (
-            it.spec.endpoint.find_named(&name).and_then(|it| it.ports()).is_none_or(BTreeMap::is_empty),
-            it.meta.number,
-        )
-    });
-    let vip =
-        holders.iter().find_map(|it| it.endpoint.named_vips.get(&name)?.get(it.spec.task.networks.first()?));
+    let vip = cluster_ip_holder(state, object.namespace(), object.name())
+        .and_then(|it| it.endpoint.named_vips.get(object.name())?.get(it.spec.task.networks.first()?));
     let spec = object_mut(&mut object.0, "spec");
     if let Some(vip) = vip.filter(|_| spec["clusterIP"] != "None" && spec["type"] != "ExternalName") {
         spec["clusterIP"] = vip.to_string().into();
         spec["clusterIPs"] = json!([vip.to_string()]);
     }
-    if spec["type"] == "NodePort" {
-        for port in items_mut(spec, "ports").iter_mut().filter(|port| port["nodePort"].is_null()) {
-            if let Some(number) = holders.iter().find_map(|service| node_port(service, &name, port)) {
-                *object_mut(port, "nodePort") = number.into();
-            }
-        }
-    }
     if spec["type"] == "LoadBalancer" { load_balancer(state, |_| true) } else { json!({"loadBalancer": {}}) }
-}
-
-/// The port that was allocated on the nodes for a port of the Service `name`.
-fn node_port(service: &Service, name: &str, port: &Value) -> Option<u16> {
-    let (spec, protocol) = (&service.spec.endpoint, protocol(port)?);
-    let target = *spec.find_named(name)?.ports()?.get(&(port["port"].integer()?, protocol))?;
-    let wanted = (None, target, protocol, PortMode::Ingress);
-    let index = spec.ports.iter().position(|it| (it.published, it.target, it.protocol, it.mode) == wanted)?;
-    Some(service.endpoint.ports.get(index)?.published)
 }
 
 fn load_balancer(state: &State, listens: fn(&Node) -> bool) -> Value {

@@ -6,8 +6,9 @@ use crate::json::Json;
 use crate::translate::{Content, Workload};
 use rswarm_control::admission::{BatchStep, CronAction, OwnedObjects, Rejection, Request};
 use rswarm_control::model::{
-    ContentKind, ContentSpec, Declaration, DeclaredSet, Manifest, namespace_of, qualify,
+    ContentKind, ContentSpec, Declaration, DeclaredSet, Manifest, ServiceSpec, namespace_of, qualify,
 };
+use rswarm_control::volumes::has_work;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -28,7 +29,12 @@ impl Planner<'_> {
             workload.service.spec.name = qualify(namespace, &workload.service.spec.name);
         }
         let mut steps = self.removed_workloads(namespace, &workloads);
-        let is_deferring = self.defer_values(namespace);
+        // A frontend that comes or goes exchanges ports and routes with its backends, so these cannot wait.
+        let deployed =
+            self.state.services().map(|it| &it.spec).filter(|it| namespace_of(&it.name) == namespace);
+        let may_defer = self.write.may_defer
+            && frontends(deployed) == frontends(workloads.iter().map(|it| &it.service.spec));
+        let is_deferring = self.defer_values(namespace, may_defer);
         let (mut sets, mut last) = (Sets::new(), Vec::new());
         for workload in workloads {
             self.declare_workload(workload, is_deferring, &mut sets, &mut last);
@@ -81,11 +87,11 @@ impl Planner<'_> {
 
     /// Marks the objects whose new values wait for further writes, and returns whether there are any. Helm writes
     /// values before workloads, which would otherwise roll out twice.
-    fn defer_values(&mut self, namespace: &str) -> bool {
+    fn defer_values(&mut self, namespace: &str, may_defer: bool) -> bool {
         for old in self.state.manifests_in(namespace) {
             let Some(new) = self.manifests.get_mut(&key_of(old)) else { continue };
             let is_changed = new.values != old.values && !super::secrets::is_helm_record(&stored::parse(new));
-            let since = old.deferred_at.or(is_changed.then_some(self.now)).filter(|_| self.write.may_defer);
+            let since = old.deferred_at.or(is_changed.then_some(self.now)).filter(|_| may_defer);
             if since != new.deferred_at {
                 Arc::make_mut(new).deferred_at = since;
             }
@@ -140,7 +146,9 @@ impl Planner<'_> {
         let is_new_template = baseline.and_then(hash) != hash(&manifest);
         let mut pulls =
             template.at("spec.containers").items().iter().any(|it| it["imagePullPolicy"] == "Always");
-        if let Some(current) = current.filter(|it| it.spec.mode.is_job() && !is_new_template) {
+        if let Some(current) =
+            current.filter(|it| it.spec.mode.is_job() && !(is_new_template && has_work(state, it)))
+        {
             // A changed task would run the job again.
             (service.spec.task, pulls) = (current.desired_spec().as_submitted().task.clone(), false);
             Arc::make_mut(&mut service.spec.task).networks.clear();
@@ -210,6 +218,10 @@ impl Planner<'_> {
     fn cron_step(&self, name: &str, action: CronAction) -> BatchStep {
         self.step(Request::ChangeCronJob { name: name.into(), action, now: self.wall })
     }
+}
+
+fn frontends<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> BTreeSet<&'a String> {
+    specs.filter(|it| it.endpoint.frontend().is_some()).map(|it| &it.name).collect()
 }
 
 /// Whether an object was translated from the manifests of a namespace.

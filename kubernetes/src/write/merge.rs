@@ -1,9 +1,10 @@
 //! Merges the objects of a write with the stored ones.
 
+use super::node_ports::release_node_ports;
 use super::{Planner, key_of, secrets, stored};
 use crate::claims::CLAIM;
 use crate::diagnostic::Diagnostics;
-use crate::json::{Json, items_mut, object_mut, remove};
+use crate::json::{Json, object_mut, remove};
 use crate::object::{Object, ObjectKey};
 use crate::ownership::Ownership;
 use crate::prepare::prepare;
@@ -122,6 +123,9 @@ impl Planner<'_> {
         {
             found.error(&object.root(), "the apply would change fields of other managers");
             self.plan.conflicts.extend(conflicts);
+        }
+        if !found.has_errors() {
+            self.allocate_node_ports(&mut object, old.as_ref(), &mut found);
         }
         let mut bare = object.clone();
         let (values, json) = (stored::take_values(&mut bare), bare.0.to_string());
@@ -279,19 +283,5 @@ fn check_size(object: &Object, json: &str, values: &[(String, Vec<u8>)], found: 
     {
         let message = format!("it is too large (maximum 512 KiB, plus {KEYS_MAX} values with 1 MiB in all)");
         found.error(&object.root(), message);
-    }
-}
-
-/// Drops the node ports of a Service that becomes a ClusterIP, unless the client has changed them.
-fn release_node_ports(object: &mut Object, shown: Option<&Object>) {
-    if object.kind() != "Service" || !["", "ClusterIP"].contains(&object.at("spec.type").text()) {
-        return;
-    }
-    let former = shown.iter().flat_map(|it| it.0["spec"]["ports"].items());
-    let former = BTreeSet::from_iter(former.filter_map(|it| it["nodePort"].as_u64()));
-    for port in object.0.get_mut("spec").into_iter().flat_map(|it| items_mut(it, "ports")) {
-        if port["nodePort"].as_u64().is_some_and(|it| former.contains(&it)) {
-            remove(port, "nodePort");
-        }
     }
 }

@@ -8,6 +8,7 @@ mod deploy;
 mod due;
 mod merge;
 mod namespace;
+mod node_ports;
 mod policies;
 mod response;
 mod secrets;

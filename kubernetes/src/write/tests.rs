@@ -6,6 +6,7 @@ mod apply;
 mod blocked;
 mod claims;
 mod policies;
+mod pools;
 mod selectors;
 mod stacks;
 mod workloads;

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, TcpStream, UdpSocket};
 use std::path::Path;
 
 /// The network namespace of the container that has `CLIENT=1` in its environment.
-fn client_netns(sandbox: &Sandbox) -> Netns {
+pub fn client_netns(sandbox: &Sandbox) -> Netns {
     let is_client = |pid: &i32| {
         let environment = std::fs::read_to_string(format!("/proc/{pid}/environ")).unwrap_or_default();
         environment.split('\0').any(|it| it == "CLIENT=1")
@@ -17,7 +17,7 @@ fn client_netns(sandbox: &Sandbox) -> Netns {
 }
 
 /// The last address in the response to an A query (RFC 1035, section 4.1).
-fn resolve(client: &Netns, name: &str) -> Option<Ipv4Addr> {
+pub fn resolve(client: &Netns, name: &str) -> Option<Ipv4Addr> {
     let mut query = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     query.extend(name.split('.').flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes())));
     query.extend([0, 0, 1, 0, 1]);

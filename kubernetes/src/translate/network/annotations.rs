@@ -62,7 +62,7 @@ pub(super) fn options(routes: &mut Routes<'_, '_>, ingress: &Object) -> Vec<Stri
             }
             ("canary", "true") => routes
                 .diagnostics
-                .error(&field, "a route leads to one workload; use `rswarm service update --canary`"),
+                .error(&field, "a route leads to one Service; let it select both workloads, or use `rswarm service update --canary`"),
             (_, value)
                 if value == "internal"
                     || has_word(name, RESTRICTIONS)

@@ -97,7 +97,7 @@ fn backend<'a>(routes: &mut Routes<'_, '_>, rule: &Field<'a>) -> Option<Field<'a
     if let Some(second) = backends.next() {
         routes
             .diagnostics
-            .error(&second, "a route leads to one workload; use `rswarm service update --canary`");
+            .error(&second, "a route leads to one Service; let it select both workloads, or use `rswarm service update --canary`");
     }
     if !is_local(&backend) || !["", "Service"].contains(&backend["kind"].text()) {
         routes.diagnostics.error(&backend, "the backend must be a Service in the same namespace");

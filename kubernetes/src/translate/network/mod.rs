@@ -6,6 +6,7 @@ mod ingress;
 mod plan;
 mod pods;
 mod policy;
+mod pool;
 mod routes;
 mod service;
 #[cfg(test)]
@@ -50,7 +51,8 @@ pub(crate) const FIELDS: &[Support] = &[
     whole("NetworkPolicySpec", "podSelector ingress egress"),
 ];
 
-/// Sets the networks and endpoints of the workloads, and adds a placeholder for each Service that selects none.
+/// Sets the networks and endpoints of the workloads, and adds a placeholder for each Service that does not lead to
+/// exactly one.
 pub fn translate<'a>(
     context: &Context<'a>,
     workloads: &mut Vec<Workload<'a>>,

@@ -27,6 +27,8 @@ pub(super) fn translate(
     let policies = context.of_kind("NetworkPolicy");
     let objects = context.all().chain(context.foreign.iter().copied()).filter(|_| !policies.is_empty());
     let candidates = Vec::from_iter(objects.map(|it| (it, pods::classes(context, named, it))));
+    let exposed = workloads.iter().map(|it| &it.service.spec.endpoint).filter(|it| it.has_clients());
+    let exposed = BTreeSet::from_iter(exposed.filter_map(|it| Some(it.frontend()?.name().to_owned())));
     for policy in policies {
         check_egress(policy, diagnostics);
         if !has_type(policy, "Ingress") {
@@ -44,7 +46,8 @@ pub(super) fn translate(
                     .warn(&selector, format!("{key} uses the host network, where policies do not apply"));
                 continue;
             }
-            if workload.service.spec.endpoint.has_clients() {
+            let endpoint = &workload.service.spec.endpoint;
+            if endpoint.has_clients() || endpoint.named.iter().any(|it| exposed.contains(it.name())) {
                 diagnostics.warn(
                     &selector,
                     format!("the published ports and HTTP routes of {key} bypass this policy"),

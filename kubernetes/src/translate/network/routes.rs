@@ -1,7 +1,7 @@
 //! Adds HTTP routes to the workloads behind Services, and declares the secrets that routes need.
 
-use super::service::{Backend, Backends, only_backend, placeholder, protocol};
-use super::{Content, Context, PodClass, Workload};
+use super::service::{Backend, Backends, find_backend, placeholder, protocol};
+use super::{Content, Context, PodClass, Workload, pool};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::object::{Field, Object};
@@ -87,14 +87,18 @@ impl<'a> Routes<'a, '_> {
     /// The pods behind a port of a Service with the port's `appProtocol`, or what is missing.
     fn find_backend(&mut self, backend: &Field<'_>, port: &Value) -> Result<(Backend, &'a str), String> {
         let name = backend["name"].text();
-        let found = self.context.get("Service", name).zip(self.backends.get(name));
-        let (service, selected) = found.ok_or_else(|| format!("Service {name} exists"))?;
+        let found = self.context.get("Service", name).zip(self.backends.get_mut(name));
+        let (service, serving) = found.ok_or_else(|| format!("Service {name} exists"))?;
         let is_meant = |it: &Field<'_>| {
             (it["port"] == *port || it["name"] == *port) && protocol(it) == Some(Protocol::Tcp)
         };
         let found = service.at("spec.ports").list().into_iter().find(is_meant);
         let port = found.ok_or_else(|| format!("Service {name} has a TCP port {port}"))?;
-        let found = only_backend(&port, selected, self.workloads, self.diagnostics);
+        // A headless Service needs a frontend only for routes.
+        if serving.len() > 1 {
+            *serving = Vec::from_iter(pool::create(service, self.workloads).ok());
+        }
+        let found = find_backend(&port, serving, self.workloads);
         Ok((
             found.ok_or_else(|| format!("Service {name} selects a workload"))?,
             port.value["appProtocol"].text(),

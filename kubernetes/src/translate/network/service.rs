@@ -1,16 +1,16 @@
-//! A Service becomes a named endpoint of each workload that it selects, and published ports of one of them.
+//! A Service becomes a named endpoint of each workload that it selects, and published ports of the only one or of
+//! their [pool].
 
-use super::{Context, PodClass, Workload};
+use super::{Context, PodClass, Workload, pool};
 use crate::diagnostic::Diagnostics;
 use crate::json::Json;
 use crate::object::{Field, Object};
 use crate::selector;
-use crate::translate::labels::{POD_INDEX, POD_NAME};
 use crate::translate::service_name;
 use rswarm_control::admission::field_names;
 use rswarm_control::model::{
     ContainerSpec, DeclaredService, EndpointKind, InvalidEndpoint, NamedEndpoint, PortMode, PortSpec,
-    Protocol, ServiceSpec, namespace_of, qualify,
+    Protocol, ServiceSpec, namespace_of,
 };
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,10 +20,10 @@ const PLACEHOLDER_LABEL: &str = "rswarm.kubernetes.service";
 /// The default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
 const AFFINITY_SECONDS: u32 = 10_800;
 
-/// The indexes of the workloads that each Service selects. Those that usually run come first.
+/// The indexes of the workloads that each Service leads to, or that of its frontend. Only a headless one has several.
 pub(super) type Backends<'a> = BTreeMap<&'a str, Vec<usize>>;
 
-/// Whether a service only holds the name of a Service that selects no workload, or routes without a backend.
+/// Whether a service only holds the name of a Service that selects no workload or several, or routes without a backend.
 pub fn is_placeholder(spec: &ServiceSpec) -> bool {
     spec.labels.contains_key(PLACEHOLDER_LABEL) && spec.mode.replicas() == Some(0)
 }
@@ -78,34 +78,65 @@ pub(super) fn translate<'a>(
             }
         }
     }
+    let mut former = pool::former_backends(context, workloads);
     for service in context.of_kind("Service") {
         check(context, service, diagnostics);
         let labeled =
             service.0["spec"]["selector"].string_map().into_iter().filter_map(|it| by_label.get(&it));
         let candidates = Vec::from_iter(labeled.min_by_key(|it| it.len()).into_iter().flatten().copied());
-        let mut selected = select(context, service, &candidates, workloads, diagnostics);
-        if selected.is_empty() {
-            selected.push(workloads.len());
-            workloads.push(placeholder(service));
-        } else if matches!(service.at("spec.type").text(), "NodePort" | "LoadBalancer") {
+        let selected = select(service, &candidates, workloads, diagnostics);
+        let namesake = by_name.get(service.name()).copied().filter(|it| has_endpoints(&workloads[*it]));
+        let former = former.remove(service.name()).unwrap_or_default();
+        let serving =
+            connect(context, service, Members { selected, former, namesake }, workloads, diagnostics)
+                .inspect_err(|error| diagnostics.error(&service.at("spec"), error.to_string()))
+                .unwrap_or_default();
+        if matches!(service.at("spec.type").text(), "NodePort" | "LoadBalancer") {
             for port in service.at("spec.ports").list() {
-                if let Some(backend) = only_backend(&port, &selected, workloads, diagnostics) {
+                if let Some(backend) = find_backend(&port, &serving, workloads) {
                     publish(&port, &backend, &mut workloads[backend.workload], diagnostics);
                 }
             }
         }
-        let namesake = by_name.get(service.name()).filter(|it| !selected.contains(it));
-        for &index in selected.iter().chain(namesake) {
-            let (workload, is_selected) = (&mut workloads[index], Some(&index) != namesake);
-            if (is_selected || has_endpoints(workload))
-                && let Err(error) = add_endpoint(service, workload, is_selected, diagnostics)
-            {
-                diagnostics.error(&service.at("spec"), error.to_string());
-            }
-        }
-        backends.insert(service.name(), selected);
+        backends.insert(service.name(), serving);
     }
     backends
+}
+
+/// The indexes of the workloads that concern a Service.
+struct Members {
+    selected: Vec<usize>,
+    /// Those that it has led to before this write.
+    former: BTreeSet<usize>,
+    /// The one that has the Service's name.
+    namesake: Option<usize>,
+}
+
+/// Adds the endpoints of a Service, and returns its [`Backends`].
+fn connect<'a>(
+    context: &Context<'_>,
+    service: &'a Object,
+    Members { mut selected, former, namesake }: Members,
+    workloads: &mut Vec<Workload<'a>>,
+    diagnostics: &mut Diagnostics,
+) -> Result<Vec<usize>, InvalidEndpoint> {
+    let (spec, ports) = (&service.0["spec"], service.at("spec.ports").list());
+    let has_port =
+        |index: &usize| ports.iter().any(|port| find_backend(port, &[*index], workloads).is_some());
+    let serving = Vec::from_iter(selected.iter().copied().filter(has_port));
+    let is_switched = !serving.is_empty() && former.iter().any(|it| !serving.contains(it));
+    let is_pool = spec["clusterIP"] != "None"
+        && spec["type"] != "ExternalName"
+        && (serving.len() > 1 || is_switched || pool::exists(context, service));
+    if selected.is_empty() && !is_pool {
+        selected.push(workloads.len());
+        workloads.push(placeholder(service));
+    }
+    let others = former.into_iter().filter(|_| is_pool).chain(namesake);
+    for index in BTreeSet::from_iter(others.chain(selected.iter().copied())) {
+        add_endpoint(service, &mut workloads[index], selected.contains(&index), diagnostics)?;
+    }
+    Ok(if is_pool { vec![pool::create(service, workloads)?] } else { serving })
 }
 
 /// Where a port of a Service leads external clients.
@@ -118,30 +149,20 @@ pub(super) struct Backend {
     pub targets: Vec<u16>,
 }
 
-/// The backend of a Service's port. A published port or route belongs to one service.
-pub(super) fn only_backend(
+/// The backend of a Service's port, given its only workload or its frontend.
+pub(super) fn find_backend(
     port: &Field<'_>,
-    selected: &[usize],
+    serving: &[usize],
     workloads: &[Workload<'_>],
-    diagnostics: &mut Diagnostics,
 ) -> Option<Backend> {
-    let mut found = selected.iter().filter_map(|&workload| {
-        let target =
-            |class: &PodClass| target_port(port, &class.pod).filter(|_| selects(port.object, &class.pod));
-        let targets = Vec::from_iter(workloads[workload].pods.iter().map(|it| target(it).unwrap_or(0)));
-        Some(Backend { workload, target: *targets.iter().rfind(|it| **it != 0)?, targets })
-    });
-    let first = found.next()?;
-    if found.any(|other| !is_idle(&workloads[other.workload])) {
-        let key = workloads[first.workload].object.key();
-        diagnostics.warn(port, format!("several workloads match, but external clients reach only {key}"));
+    let &[workload] = serving else { return None };
+    if workloads[workload].service.spec.endpoint.frontend().is_some() {
+        return Some(Backend { workload, target: port["port"].integer()?, targets: Vec::new() });
     }
-    Some(first)
-}
-
-/// Whether a Service selects pods of a StatefulSet by their ordinals.
-pub(super) fn selects_ordinals(service: &Object) -> bool {
-    [POD_NAME, POD_INDEX].iter().any(|key| !service.0["spec"]["selector"][*key].is_null())
+    let target =
+        |class: &PodClass| target_port(port, &class.pod).filter(|_| selects(port.object, &class.pod));
+    let targets = Vec::from_iter(workloads[workload].pods.iter().map(|it| target(it).unwrap_or(0)));
+    Some(Backend { workload, target: *targets.iter().rfind(|it| **it != 0)?, targets })
 }
 
 /// The container port behind a host port, which an earlier template may have had another of.
@@ -154,7 +175,7 @@ fn host_port_target(port: &PortSpec, pod: &Value) -> u16 {
 }
 
 /// Gives a Service's name to a workload. If it is not selected, the name still belongs to the Service, and not to the
-/// workload that happens to have it too.
+/// workload that happens to have it too. A former backend gets it so that its open connections stay.
 fn add_endpoint(
     service: &Object,
     workload: &mut Workload<'_>,
@@ -167,11 +188,11 @@ fn add_endpoint(
         if !is_selected {
             class.rules.named.push(unselected.clone());
         } else if selects(service, &class.pod) {
-            class.rules.named.push(endpoint(service, Some(&class.pod))?);
+            class.rules.named.push(endpoint(service, |port| target_port(port, &class.pod))?);
             newest = Some(&class.pod);
         }
     }
-    let named = if is_selected { endpoint(service, newest)? } else { unselected };
+    let named = if is_selected { endpoint(service, |port| target_port(port, newest?))? } else { unselected };
     let lacks = |port: &Field<'_>| newest.is_some_and(|pod| target_port(port, pod).is_none());
     let missing = Vec::from_iter(service.at("spec.ports").list().into_iter().filter(lacks));
     for port in missing.iter().filter(|_| named.ports().is_some() && !is_idle(workload)) {
@@ -185,7 +206,7 @@ fn add_endpoint(
     Ok(())
 }
 
-fn has_endpoints(workload: &Workload<'_>) -> bool {
+pub(super) fn has_endpoints(workload: &Workload<'_>) -> bool {
     workload.cron.is_none() && !is_on_host(workload)
 }
 
@@ -194,7 +215,6 @@ fn is_idle(workload: &Workload<'_>) -> bool {
 }
 
 fn select(
-    context: &Context<'_>,
     service: &Object,
     candidates: &[usize],
     workloads: &[Workload<'_>],
@@ -205,8 +225,7 @@ fn select(
         .iter()
         .copied()
         .filter(|index| workloads[*index].pods.iter().any(|it| selects(service, &it.pod)));
-    let (mut selected, skipped): (Vec<_>, Vec<_>) =
-        matching.partition(|index| has_endpoints(&workloads[*index]));
+    let (selected, skipped): (Vec<_>, Vec<_>) = matching.partition(|index| has_endpoints(&workloads[*index]));
     for index in &skipped {
         let key = workloads[*index].object.key();
         diagnostics.warn(
@@ -217,29 +236,17 @@ fn select(
     if selected.is_empty() && skipped.is_empty() && service.0["spec"]["type"] != "ExternalName" {
         diagnostics.warn(&field, "it matches no pod template yet, so connections are refused");
     }
-    // A workload that matches only with an earlier template is about to leave.
-    let is_leaving = |workload: &Workload<'_>| {
-        !selects_ordinals(service) && workload.pods.last().is_some_and(|it| !selects(service, &it.pod))
-    };
-    // The first gets all external traffic, which a new or unready workload must not take over.
-    let seniority = |workload: &Workload<'_>| {
-        let existing =
-            context.state.service_by_name(&qualify(workload.object.namespace(), &workload.service.spec.name));
-        existing.map_or((true, u64::MAX), |it| {
-            (!context.state.tasks_of(it.id).any(|task| task.is_wanted() && task.is_serving()), it.meta.number)
-        })
-    };
-    selected.sort_by_cached_key(|index| {
-        let workload = &workloads[*index];
-        (is_idle(workload), is_leaving(workload), seniority(workload))
-    });
     selected
 }
 
+/// Kubernetes names have no underscore, so no workload has this name.
+pub(super) fn placeholder_name(object: &Object) -> String {
+    service_name(&format!("{}_{}", object.name(), object.kind().to_ascii_lowercase()))
+}
+
 pub(super) fn placeholder(object: &Object) -> Workload<'_> {
-    // Kubernetes names have no underscore, and the built-in image needs no registry.
-    let name = service_name(&format!("{}_{}", object.name(), object.kind().to_ascii_lowercase()));
-    let mut spec = ServiceSpec::new(&name, 0, ContainerSpec::new("rswarm/demo"));
+    // The built-in image needs no registry.
+    let mut spec = ServiceSpec::new(placeholder_name(object), 0, ContainerSpec::new("rswarm/demo"));
     spec.labels.insert(PLACEHOLDER_LABEL.to_owned(), object.name().to_owned());
     let service =
         DeclaredService { spec, fields: field_names().map(str::to_owned).collect(), networks: Vec::new() };
@@ -253,15 +260,17 @@ pub(super) fn placeholder(object: &Object) -> Workload<'_> {
     }
 }
 
-/// The endpoint of a Service for one of its pods, or without any.
-fn endpoint(service: &Object, pod: Option<&Value>) -> Result<NamedEndpoint, InvalidEndpoint> {
+/// The endpoint of a Service, given the container port for each of its ports.
+pub(super) fn endpoint(
+    service: &Object,
+    target: impl Fn(&Value) -> Option<u16>,
+) -> Result<NamedEndpoint, InvalidEndpoint> {
     let spec = &service.0["spec"];
     if spec["type"] == "ExternalName" {
         let host = spec["externalName"].text().trim_end_matches('.').to_owned();
         return NamedEndpoint::new(service.name(), EndpointKind::Cname(host));
     }
-    let resolve =
-        |port: &Value| Some((port["port"].integer::<u16>()?, protocol(port)?, target_port(port, pod?)?));
+    let resolve = |port: &Value| Some((port["port"].integer::<u16>()?, protocol(port)?, target(port)?));
     let ports =
         Vec::from_iter(spec["ports"].items().iter().filter_map(|it| Some((it["name"].text(), resolve(it)?))));
     let is_headless = spec["clusterIP"] == "None";
@@ -301,9 +310,6 @@ fn publish(port: &Field<'_>, backend: &Backend, workload: &mut Workload<'_>, dia
         );
     }
     let node_port = port["nodePort"].integer::<u16>().filter(|number| *number != 0);
-    if own.or(node_port).is_none() && selects_ordinals(port.object) {
-        return diagnostics.error(port, "a NodePort Service for single pods needs a `nodePort`");
-    }
     let ports = &mut workload.service.spec.endpoint.ports;
     for published in [own.or(node_port), node_port.or(own)] {
         let spec = PortSpec {

@@ -5,9 +5,10 @@ use super::*;
 use rswarm_control::endpoints::table_for_node;
 use rswarm_control::model::Observed;
 
-const PORT: &str = "containers: [{name: app, image: app, ports: [{name: http, containerPort: 8080}]}]";
+pub(super) const PORT: &str =
+    "containers: [{name: app, image: app, ports: [{name: http, containerPort: 8080}]}]";
 
-fn service(name: &str, spec: &str) -> String {
+pub(super) fn service(name: &str, spec: &str) -> String {
     object("v1", "Service", name, &format!("spec: {{{spec}}}"))
 }
 
@@ -20,7 +21,7 @@ fn policy(selector: &str, ingress: &str) -> String {
     )
 }
 
-fn ingress(name: &str) -> String {
+pub(super) fn ingress(name: &str) -> String {
     let path = format!(
         "{{path: /, pathType: Prefix, backend: {{service: {{name: {name}, port: {{number: 80}}}}}}}}"
     );
@@ -142,11 +143,8 @@ fn services_and_policies_select_pods_of_a_stateful_set() {
     );
     let second = [own.replace("db-1", "db-2").replace("30001", "30002"), ingress("db-2")].concat();
     running.cluster.assert_rejects(&Caller::root(), api(&second), "other pods of this StatefulSet");
-    running.cluster.assert_rejects(
-        &Caller::root(),
-        api(&own.replace(", nodePort: 30001", "")),
-        "needs a `nodePort`",
-    );
+    running.apply(&own.replace(", nodePort: 30001", ""));
+    assert_eq!(rules(&running, "db")[1], "db-1=80:80/tcp 30001>80");
 }
 
 #[test]

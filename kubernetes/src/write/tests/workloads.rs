@@ -158,25 +158,6 @@ fn a_deleted_pod_runs_again_only_if_its_job_allows_retries() {
 }
 
 #[test]
-fn a_second_workload_behind_a_service_does_not_take_over_its_port() {
-    let labeled = |name| {
-        let spec = format!(
-            "spec: {{selector: {{matchLabels: {{app: z, track: {name}}}}}, template: {{metadata: {{labels: {{app: z, track: {name}}}}}, spec: {{{PLAIN}}}}}}}"
-        );
-        object("apps/v1", "Deployment", name, &spec)
-    };
-    let mut app = Running::new(&labeled("stable"));
-    app.apply(&object(
-        "v1",
-        "Service",
-        "z",
-        "spec: {type: NodePort, selector: {app: z}, ports: [{port: 80}]}",
-    ));
-    app.apply(&labeled("canary"));
-    assert_eq!(["stable", "canary"].map(|it| app.cluster.service(it).spec.endpoint.ports.len()), [1, 0]);
-}
-
-#[test]
 fn a_failed_pod_uses_no_quota() {
     let mut pod =
         Running::new(&object("v1", "Pod", "once", &format!("spec: {{restartPolicy: Never, {PLAIN}}}")));
@@ -306,4 +287,22 @@ fn a_paused_deployment_rolls_out_when_it_is_resumed() {
     assert_eq!(running.list("Deployment")[0].0["status"]["conditions"][1]["reason"], "DeploymentPaused");
     running.apply(&new);
     assert_eq!(images(&running), ["new"; 2]);
+}
+
+#[test]
+fn a_new_image_does_not_run_a_finished_pod_again() {
+    for (policy, observed, phase) in [
+        ("Never", Observed::Completed, "Succeeded"),
+        ("Never", Observed::Failed, "Failed"),
+        ("OnFailure", Observed::Completed, "Succeeded"),
+    ] {
+        let pod = object("v1", "Pod", "once", &format!("spec: {{restartPolicy: {policy}, {PLAIN}}}"));
+        let mut running = Running::new(&pod);
+        running.exit(observed);
+        for yaml in [pod.replace("image: app", "image: other"), config_map("later")] {
+            running.apply(&yaml);
+            assert_eq!(running.live(), []);
+            assert_eq!(running.cluster.column("Pod", "status.phase"), phase);
+        }
+    }
 }

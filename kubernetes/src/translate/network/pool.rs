@@ -1,0 +1,53 @@
+//! A Service that leads to several workloads, at once or in turn, becomes a [pool](PoolRole). Its placeholder is the
+//! frontend, and stays until the Service is deleted, so that later changes move neither ports nor routes.
+
+use super::service::{endpoint, has_endpoints, placeholder, placeholder_name};
+use super::{Context, Workload};
+use crate::object::Object;
+use rswarm_control::model::{EndpointSpec, InvalidEndpoint, NamedEndpoint, PoolRole, qualify};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The indexes of the workloads that each Service has led to before this write.
+pub(super) fn former_backends<'a>(
+    context: &Context<'a>,
+    workloads: &[Workload<'_>],
+) -> BTreeMap<&'a str, BTreeSet<usize>> {
+    let was_used =
+        |it: &&NamedEndpoint| it.ports().is_some_and(|ports| !ports.is_empty() || it.role().is_some());
+    let mut former = BTreeMap::<_, BTreeSet<_>>::new();
+    for (index, workload) in workloads.iter().enumerate().filter(|(_, it)| has_endpoints(it)) {
+        let named = deployed(context, &workload.service.spec.name).into_iter().flat_map(|it| &it.named);
+        for endpoint in named.filter(was_used) {
+            former.entry(endpoint.name()).or_default().insert(index);
+        }
+    }
+    former
+}
+
+/// Whether a Service is a pool already.
+pub(super) fn exists(context: &Context<'_>, service: &Object) -> bool {
+    deployed(context, &placeholder_name(service)).is_some_and(|it| it.frontend().is_some())
+}
+
+/// Turns the endpoints of a Service into backends, adds their frontend, and returns its index.
+pub(super) fn create<'a>(
+    service: &'a Object,
+    workloads: &mut Vec<Workload<'a>>,
+) -> Result<usize, InvalidEndpoint> {
+    let mut named = endpoint(service, |port| u16::try_from(port["port"].as_u64()?).ok())?;
+    named.set_role(PoolRole::Frontend);
+    for workload in workloads.iter_mut() {
+        let of_classes = workload.pods.iter_mut().flat_map(|it| &mut it.rules.named);
+        let all = of_classes.chain(&mut workload.service.spec.endpoint.named);
+        all.filter(|it| it.name() == named.name()).for_each(|it| it.set_role(PoolRole::Backend));
+    }
+    let mut frontend = placeholder(service);
+    frontend.service.spec.endpoint.named.push(named);
+    frontend.service.spec.endpoint.client_affinity = service.0["spec"]["sessionAffinity"] == "ClientIP";
+    workloads.push(frontend);
+    Ok(workloads.len() - 1)
+}
+
+fn deployed<'a>(context: &Context<'a>, service: &str) -> Option<&'a EndpointSpec> {
+    Some(&context.state.service_by_name(&qualify(context.namespace, service))?.desired_spec().endpoint)
+}

@@ -1,0 +1,74 @@
+//! A Service's node ports are stored in its manifest, so they stay the same whichever workloads it selects.
+
+use super::{Planner, stored};
+use crate::diagnostic::Diagnostics;
+use crate::json::{Json, items_mut, object_mut, remove};
+use crate::object::Object;
+use crate::translate::network::protocol;
+use rswarm_control::free_port;
+use rswarm_control::model::Protocol;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+impl Planner<'_> {
+    /// Gives each port of a NodePort Service without a `nodePort` the one that it had, or a free one.
+    pub(super) fn allocate_node_ports(
+        &self,
+        object: &mut Object,
+        old: Option<&Object>,
+        found: &mut Diagnostics,
+    ) {
+        if object.kind() != "Service" || object.0["spec"]["type"] != "NodePort" {
+            return;
+        }
+        let mut own = BTreeSet::from_iter(node_ports(object));
+        // Namespaces are written concurrently, and would all choose the lowest free port.
+        let hash = stored::hash(&format!("{}/{}", object.namespace(), object.name()));
+        let offset = usize::from_str_radix(&hash[..4], 16).unwrap_or_default();
+        let former = old.map_or(&[][..], |it| it.0["spec"]["ports"].items());
+        for port in items_mut(object_mut(&mut object.0, "spec"), "ports") {
+            let Some(protocol) = protocol(port).filter(|_| node_port(port).is_none()) else { continue };
+            let same =
+                ["name", "port"].into_iter().find_map(|key| former.iter().find(|it| it[key] == port[key]));
+            let kept = same.and_then(node_port).map(|it| it.0).filter(|it| !own.contains(&(*it, protocol)));
+            let Some(number) = kept
+                .or_else(|| free_port(self.state, protocol, &(&own | &self.declared_node_ports()), offset))
+            else {
+                return found
+                    .error(&object.at("spec.ports"), "all node ports from 30000 to 32767 are in use");
+            };
+            own.insert((number, protocol));
+            port["nodePort"] = number.into();
+        }
+    }
+
+    /// The node ports of all Services, including those that are not published yet.
+    fn declared_node_ports(&self) -> BTreeSet<(u16, Protocol)> {
+        let services =
+            self.manifests.values().filter(|it| it.kind == "Service" && it.json.contains("nodePort"));
+        let services = Vec::from_iter(services.map(|it| stored::parse(it)));
+        services.iter().chain(self.write.objects.iter().map(|it| &it.0)).flat_map(node_ports).collect()
+    }
+}
+
+/// Drops the node ports of a Service that becomes a ClusterIP, unless the client has changed them.
+pub(super) fn release_node_ports(object: &mut Object, shown: Option<&Object>) {
+    if object.kind() != "Service" || !["", "ClusterIP"].contains(&object.at("spec.type").text()) {
+        return;
+    }
+    let former = shown.iter().flat_map(|it| it.0["spec"]["ports"].items());
+    let former = BTreeSet::from_iter(former.filter_map(|it| it["nodePort"].as_u64()));
+    for port in object.0.get_mut("spec").into_iter().flat_map(|it| items_mut(it, "ports")) {
+        if port["nodePort"].as_u64().is_some_and(|it| former.contains(&it)) {
+            remove(port, "nodePort");
+        }
+    }
+}
+
+fn node_ports(service: &Object) -> impl Iterator<Item = (u16, Protocol)> {
+    service.0["spec"]["ports"].items().iter().filter_map(node_port)
+}
+
+fn node_port(port: &Value) -> Option<(u16, Protocol)> {
+    port["nodePort"].integer::<u16>().filter(|it| *it != 0).zip(protocol(port))
+}
