@@ -18,6 +18,11 @@ pub(crate) fn fill(object: &mut Object) {
             object_mut(&mut object.0, "data")[key] = BASE64_STANDARD.encode(text.text()).into();
         }
     }
+    if ["Job", "ReplicationController"].contains(&kind.as_str()) && object.labels().entries().next().is_none()
+    {
+        let labels = json!({"labels": object.0["spec"]["template"]["metadata"]["labels"]});
+        add_missing(object_mut(&mut object.0, "metadata"), labels);
+    }
     fill_value(&kind, &mut object.0);
 }
 
@@ -158,4 +163,19 @@ fn other_defaults(type_name: &str, value: &Value) -> Option<Value> {
         }
         _ => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_without_labels_gets_those_of_its_pods() {
+        for (labels, expected) in [(json!({}), json!({"app": "a"})), (json!({"b": "c"}), json!({"b": "c"}))] {
+            let spec = json!({"template": {"metadata": {"labels": {"app": "a"}}}});
+            let mut job = Object(json!({"kind": "Job", "metadata": {"labels": labels}, "spec": spec}));
+            fill(&mut job);
+            assert_eq!(*job.labels(), expected);
+        }
+    }
 }
