@@ -36,6 +36,7 @@ use crate::{
 mod listen;
 mod measure;
 mod port_socket;
+mod relay;
 mod routed;
 mod stream_header;
 mod tcp;

@@ -37,6 +37,7 @@ mod filter;
 mod gateway_rules;
 mod policy_rules;
 mod sandbox;
+mod socket_pool;
 pub(crate) mod uplink;
 mod vip_rules;
 
@@ -145,6 +146,7 @@ pub struct Network {
     last_swept: Mutex<Option<Backends>>,
     /// Whether there is a TUN.
     has_tun: bool,
+    sockets: socket_pool::SocketPool,
 }
 
 impl Network {
@@ -167,9 +169,9 @@ impl Network {
             opened => opened?,
         };
         let (nft, conntrack) = (Nft::open(&netns)?, Conntrack::open(&netns)?);
-        let swept = Mutex::default();
+        let (last_swept, sockets) = Default::default();
         let network =
-            Self { spec, netns, links, nft, conntrack, last_swept: swept, has_tun: !queues.is_empty() };
+            Self { spec, netns, links, nft, conntrack, last_swept, has_tun: !queues.is_empty(), sockets };
         network.repair_settings().await?;
         Ok((network, queues))
     }
@@ -420,7 +422,8 @@ impl Network {
         client: SocketAddrV4,
         to: SocketAddrV4,
     ) -> io::Result<tokio::net::TcpStream> {
-        let socket = self.netns.run(|| transparent_socket(client)).map_err(io::Error::other)??;
+        let socket = self.sockets.take(&self.netns)?;
+        socket.bind(&client.into())?;
         tokio::net::TcpSocket::from_std_stream(socket.into()).connect(SocketAddr::V4(to)).await
     }
 }
@@ -481,14 +484,6 @@ async fn open_tun(spec: &Spec, netns: &Netns, links: &Links) -> Result<Vec<Owned
 fn is_inside_user_namespace() -> bool {
     let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     !map.split_whitespace().eq(["0", "0", "4294967295"])
-}
-
-fn transparent_socket(client: SocketAddrV4) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::IPV4, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))?;
-    socket.set_ip_transparent_v4(true)?;
-    socket.set_reuse_address(true)?;
-    socket.bind(&client.into())?;
-    Ok(socket)
 }
 
 /// Deletes the conntrack entries for `destination`, whatever it was translated to.

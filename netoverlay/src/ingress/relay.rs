@@ -1,0 +1,182 @@
+//! Relays bytes between two TCP connections on this node. Small messages are copied through a per-thread buffer, and
+//! bulk data is moved with splice(2). An idle connection holds neither a buffer nor a pipe.
+
+use std::{
+    cell::RefCell,
+    future::poll_fn,
+    io,
+    os::fd::OwnedFd,
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
+use tokio::{
+    io::{AsyncRead, AsyncWriteExt, Interest, ReadBuf},
+    net::{
+        TcpStream,
+        tcp::{ReadHalf, WriteHalf},
+    },
+    sync::{Semaphore, SemaphorePermit},
+    time::timeout,
+};
+
+/// A read that fills a buffer of this size starts a bulk transfer.
+const BUFFER_BYTES: usize = 64 << 10;
+const PIPE_BYTES: usize = 512 << 10;
+/// A bulk transfer ends after this long without data.
+const BULK_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Limits the descriptors and the kernel memory of pipes. Further bulk transfers are copied.
+static PIPE_PERMITS: Semaphore = Semaphore::const_new(64);
+
+thread_local! {
+    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; BUFFER_BYTES]);
+}
+
+/// Relays both directions until both have ended, or one fails.
+pub(super) async fn relay(one: &mut TcpStream, other: &mut TcpStream) -> io::Result<()> {
+    let ((from_one, to_one), (from_other, to_other)) = (one.split(), other.split());
+    tokio::try_join!(forward(from_one, to_other), forward(from_other, to_one)).map(drop)
+}
+
+async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+    loop {
+        let (length, unsent) = poll_fn(|context| poll_copy(context, &mut from, &to)).await?;
+        if length == 0 {
+            return to.shutdown().await;
+        }
+        to.write_all(&unsent).await?;
+        drop(unsent);
+        if length == BUFFER_BYTES
+            && let Some(pipe) = Pipe::open()
+        {
+            pipe.transfer(from.as_ref(), to.as_ref()).await?;
+        }
+    }
+}
+
+/// Reads once, and writes what `to` accepts without waiting. Returns the number of bytes read, and the unsent ones.
+fn poll_copy(
+    context: &mut Context<'_>,
+    from: &mut ReadHalf<'_>,
+    to: &WriteHalf<'_>,
+) -> Poll<io::Result<(usize, Vec<u8>)>> {
+    BUFFER.with_borrow_mut(|buffer| {
+        let mut buffer = ReadBuf::new(buffer);
+        ready!(Pin::new(from).poll_read(context, &mut buffer))?;
+        let data = buffer.filled();
+        let sent = match if data.is_empty() { Ok(0) } else { to.try_write(data) } {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+            sent => sent?,
+        };
+        Poll::Ready(Ok((data.len(), data[sent..].to_vec())))
+    })
+}
+
+struct Pipe {
+    reader: OwnedFd,
+    writer: OwnedFd,
+    _permit: SemaphorePermit<'static>,
+}
+
+impl Pipe {
+    fn open() -> Option<Self> {
+        let permit = PIPE_PERMITS.try_acquire().ok()?;
+        let (reader, writer) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK).ok()?;
+        // The default size works too.
+        let _ = fcntl_setpipe_size(&writer, PIPE_BYTES);
+        Some(Self { reader, writer, _permit: permit })
+    }
+
+    /// Moves data until `from` pauses or ends, or has urgent data, which only a read can pass.
+    async fn transfer(self, from: &TcpStream, to: &TcpStream) -> io::Result<()> {
+        let flags = SpliceFlags::NONBLOCK;
+        let fill = || match splice(from, None, &self.writer, None, PIPE_BYTES, flags) {
+            // The socket must stay marked as readable in that case, because no further event may come.
+            Err(rustix::io::Errno::AGAIN) => {
+                rustix::net::recv(from, &mut [0_u8; 1], rustix::net::RecvFlags::PEEK)?;
+                match splice(from, None, &self.writer, None, PIPE_BYTES, flags) {
+                    Err(rustix::io::Errno::AGAIN) => Ok(0),
+                    moved => Ok(moved?),
+                }
+            }
+            moved => Ok(moved?),
+        };
+        while let Ok(filled) = timeout(BULK_IDLE_TIMEOUT, from.async_io(Interest::READABLE, fill)).await {
+            let mut left = filled?;
+            if left == 0 {
+                break;
+            }
+            while left > 0 {
+                let drain = || Ok(splice(&self.reader, None, to, None, left, flags)?);
+                left -= to.async_io(Interest::WRITABLE, drain).await?;
+            }
+            tokio::task::consume_budget().await;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{io::AsyncReadExt, net::TcpListener, task::JoinHandle};
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// A client, a server, and the relay between them.
+    async fn connect() -> (TcpStream, TcpStream, JoinHandle<io::Result<()>>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let pair = async || {
+            let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            (near, listener.accept().await.unwrap().0)
+        };
+        let ((client, mut one), (mut other, server)) = (pair().await, pair().await);
+        (client, server, tokio::spawn(async move { relay(&mut one, &mut other).await }))
+    }
+
+    async fn send_and_close(from: &mut TcpStream, to: &mut TcpStream, data: &[u8]) {
+        let send = async {
+            from.write_all(data).await?;
+            from.shutdown().await
+        };
+        let mut received = Vec::new();
+        let both = async { tokio::try_join!(send, to.read_to_end(&mut received)) };
+        timeout(TIMEOUT, both).await.unwrap().unwrap();
+        assert!(received == data, "{} of {} bytes", received.len(), data.len());
+    }
+
+    #[tokio::test]
+    async fn data_of_any_size_arrives_intact_and_is_answered_after_a_half_close() {
+        for length in [0, 1, BUFFER_BYTES - 1, BUFFER_BYTES, BUFFER_BYTES + 1, 16 << 20] {
+            let data: Vec<u8> = (0..length).map(|it| (it % 251) as u8).collect();
+            let (mut client, mut server, relay) = connect().await;
+            send_and_close(&mut client, &mut server, &data).await;
+            send_and_close(&mut server, &mut client, &data).await;
+            relay.await.unwrap().unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn urgent_data_does_not_stall_a_bulk_transfer() {
+        let (mut client, mut server, _relay) = connect().await;
+        let (data, mut received) = (vec![1; 8 << 20], vec![0; 8 << 20]);
+        tokio::try_join!(client.write_all(&data), server.read_exact(&mut received)).unwrap();
+        socket2::SockRef::from(&client).send_out_of_band(b"!").unwrap();
+        client.write_all(b"x").await.unwrap();
+        assert_eq!(timeout(TIMEOUT, server.read_u8()).await.unwrap().unwrap(), b'x');
+    }
+
+    #[tokio::test]
+    async fn a_reset_during_a_bulk_transfer_is_an_error() {
+        let (mut client, mut server, relay) = connect().await;
+        let (data, mut received) = (vec![1; 8 << 20], vec![0; 8 << 20]);
+        tokio::try_join!(client.write_all(&data), server.read_exact(&mut received)).unwrap();
+        socket2::SockRef::from(&client).set_linger(Some(Duration::ZERO)).unwrap();
+        drop(client);
+        assert!(timeout(TIMEOUT, relay).await.unwrap().unwrap().is_err());
+    }
+}
