@@ -14,7 +14,7 @@ pub struct Command {
     #[arg(value_enum, default_value = "all")]
     kind: Kind,
     /// Number of trials per benchmark [default: 20; 100 for leader-kill and task-exit, 40 for exec and
-    /// observe, 10 for node-loss, 5 for raft, restart, rollout, stack, schedule, log-search and lab, 3 for
+    /// observe, 10 for node-loss, 5 for raft, restart, rollout, stack, ports, schedule, log-search and lab, 3 for
     /// volume-move, cluster, build, gateway and page, 1 for join]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1000))]
     trials: Option<u16>,

@@ -21,6 +21,7 @@ mod node_loss;
 mod observe;
 mod overlay;
 mod page;
+mod ports;
 pub mod raft;
 mod restart;
 mod rollout;
@@ -63,6 +64,8 @@ pub enum Kind {
     /// The gateway compared with nginx, Traefik and Caddy: throughput by connection type, and idle WebSockets;
     /// as root, also how quickly three nodes apply a route change and serve a new service's certificate
     Gateway,
+    /// A published port compared with kernel DNAT and the host network: throughput, requests and new connections
+    Ports,
     /// The cost of metrics and of the CPU and memory history on a node with 100 tasks
     Observe,
     /// The web UI in Chromium, with 1,000 nodes and 20,000 tasks
@@ -96,7 +99,7 @@ pub enum Kind {
     /// Time to create and to remove a five-node lab
     Lab,
     /// All of the above except leader-kill, exec, rollout, build, stack, api, gateway, observe, page, task-exit,
-    /// volume-move, log-search and lab, in this order
+    /// ports, volume-move, log-search and lab, in this order
     All,
 }
 
@@ -265,6 +268,7 @@ async fn run_on_cluster(
         Kind::Build => build::NODES,
         Kind::Stack => stack::NODES,
         Kind::Api => api::NODES,
+        Kind::Ports => ports::NODES,
         Kind::Observe => observe::NODES,
         Kind::TaskExit => task_exit::NODES,
         Kind::VolumeMove => volume_move::NODES,
@@ -288,6 +292,9 @@ async fn run_on_cluster(
     }
     if options.kind == Kind::Api {
         figures.extend(api::run(&testbed, options.seconds, trials(20), options.grants).await.context("api")?);
+    }
+    if options.kind == Kind::Ports {
+        figures.extend(ports::run(&testbed, trials(5)).await.context("ports")?);
     }
     if options.kind == Kind::Observe {
         figures.extend(observe::run(&testbed, trials(40)).await.context("observe")?);
