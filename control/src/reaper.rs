@@ -1,6 +1,6 @@
 //! Finalizes tasks that no node will ever report on, and prunes the task history.
 
-use crate::ids::{NetworkId, ServiceId, TaskId};
+use crate::ids::{NetworkId, ServiceId};
 use crate::model::{Network, Node, NodeStatus, Observed, RestartPolicy, Service, Task};
 use crate::plan::PlanBuilder;
 use crate::state::Change;
@@ -54,9 +54,7 @@ pub(crate) fn remove_abandoned_networks(builder: &mut PlanBuilder) {
 
 /// Deletes a service's terminated tasks that are marked for removal or exceed the history limit.
 pub(crate) fn prune_task_history(builder: &mut PlanBuilder, id: ServiceId) {
-    let mut unwanted = builder.tasks_to_remove(id);
-    unwanted.retain(|task| !task.is_live());
-    let mut unwanted: Vec<TaskId> = unwanted.iter().map(|task| task.id).collect();
+    let mut unwanted = builder.removable_tasks(id);
     let service = builder.state().service(id).cloned();
     let slots = match &service {
         Some(service) => builder.unsettled_slots(service),
@@ -69,7 +67,7 @@ pub(crate) fn prune_task_history(builder: &mut PlanBuilder, id: ServiceId) {
         service.update_status.as_ref().is_some_and(|status| status.state.is_moving())
     };
     let counted = if service.as_ref().is_some_and(moves) { 2 } else { 0 };
-    for tasks in slots.values() {
+    for tasks in slots.values().filter(|tasks| tasks.iter().any(|task| !task.is_live())) {
         // Keep the last task of a slot whose restart policy is exhausted, because it is the only record of that.
         let given_up = usize::from(!tasks.iter().any(|task| task.is_wanted() && task.is_live()));
         let keep = tasks.last().map_or(0, |task| history_limit(&task.spec.restart, limit)).max(given_up);

@@ -31,7 +31,7 @@ const PROBE_REPLICAS: u32 = 10;
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long all tasks may take to run.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
-/// How often the running tasks are counted.
+/// How often the running tasks are counted, unless counting takes so long that it would be much of the load.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// More tasks than this get a larger network than the default one, with this prefix.
@@ -266,6 +266,7 @@ pub(crate) async fn create_and_wait(
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut client = testbed.client(entry_node).await?;
     loop {
+        let polled_at = Instant::now();
         let running: u32 = client.services(&names).await?.statuses.iter().map(|status| status.running).sum();
         if running >= tasks {
             return Ok(());
@@ -275,7 +276,7 @@ pub(crate) async fn create_and_wait(
             "{running} of {tasks} tasks run after {} s",
             WAIT_TIMEOUT.as_secs()
         );
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep((polled_at.elapsed() * 4).clamp(POLL_INTERVAL, POLL_INTERVAL * 10)).await;
     }
 }
 

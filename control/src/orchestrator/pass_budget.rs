@@ -7,8 +7,12 @@ use crate::plan::PlanBuilder;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum number of slots added or removed in one pass.
+/// Maximum number of slots added or removed in one pass, in a small cluster.
 pub(crate) const SLOTS_PER_PASS_MAX: usize = 500;
+/// Each pass also visits all nodes. So that this fixed cost does not dominate, a cluster gets the budget once for each
+/// this many nodes, up to [`BUDGET_FACTOR_MAX`] times.
+const NODES_PER_BUDGET: usize = 500;
+const BUDGET_FACTOR_MAX: usize = 8;
 /// A service within this many slots of its replica count is always scaled in one pass, regardless of the budget.
 const SMALL_SCALE_MAX: usize = 20;
 /// If a pass includes a small scale-up or scale-down, the budget is divided by this, so that the pass finishes quickly.
@@ -22,6 +26,7 @@ pub(crate) struct PassBudget(BTreeMap<ServiceId, usize>);
 impl PassBudget {
     /// Distributes a budget of `slots`. Services that need the fewest slots come first; ties go to the older service.
     pub(crate) fn distribute(builder: &mut PlanBuilder, services: &[Arc<Service>], slots: usize) -> Self {
+        let slots = slots * (builder.state().node_map().len() / NODES_PER_BUDGET).clamp(1, BUDGET_FACTOR_MAX);
         let gaps = services.iter().filter_map(|service| {
             let gap = replica_gap(builder, service);
             (gap > 0).then_some((gap, service.meta.number, service.id))

@@ -49,6 +49,12 @@ impl PlanBuilder {
         let (cache, state) = self.cache_and_state::<SlotCache>();
         cache.tasks_to_remove(state, service)
     }
+
+    /// The tasks that are marked for removal and have terminated.
+    pub(crate) fn removable_tasks(&mut self, service: ServiceId) -> Vec<TaskId> {
+        let (cache, state) = self.cache_and_state::<SlotCache>();
+        cache.refreshed_entry(state, service).removable_tasks.iter().copied().collect()
+    }
 }
 
 /// The cache for one service.
@@ -57,7 +63,9 @@ struct CachedService {
     tasks: TaskMap,
     slots: Arc<Slots>,
     /// Tasks that are to be removed; they no longer belong to a slot.
-    tasks_to_remove: BTreeSet<TaskId>,
+    tasks_to_remove: BTreeMap<TaskId, Arc<Task>>,
+    /// Those of them that have terminated.
+    removable_tasks: BTreeSet<TaskId>,
     settled_slots: Option<SettledSlots>,
 }
 
@@ -147,8 +155,7 @@ impl SlotCache {
     }
 
     pub(crate) fn tasks_to_remove(&mut self, state: &State, service: ServiceId) -> Vec<Arc<Task>> {
-        let leaving = &self.refreshed_entry(state, service).tasks_to_remove;
-        leaving.iter().filter_map(|task| state.task(*task)).cloned().collect()
+        self.refreshed_entry(state, service).tasks_to_remove.values().cloned().collect()
     }
 
     /// Drops services that no longer exist.
@@ -181,10 +188,12 @@ impl CachedService {
             }
             if let Some(task) = old.or(new) {
                 self.tasks_to_remove.remove(&task.id);
+                self.removable_tasks.remove(&task.id);
             }
             match new {
                 Some(new) if new.desired == Desired::Remove => {
-                    self.tasks_to_remove.insert(new.id);
+                    self.tasks_to_remove.insert(new.id, new.clone());
+                    self.removable_tasks.extend((!new.is_live()).then_some(new.id));
                 }
                 Some(new) => {
                     let tasks = slots.entry(new.slot).or_default();
