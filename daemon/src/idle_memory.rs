@@ -9,8 +9,9 @@ use tokio::runtime::Builder;
 
 /// How often a thread checks whether to release memory.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// A thread that worked for more than 1/N of the time is busy, and would need the memory again immediately.
-const BUSY_DIVISOR: u32 = 10;
+/// A thread that worked for more than 1/N of the time is busy, and would need the memory again immediately. The
+/// heartbeats of a large cluster alone must stay below that.
+const BUSY_DIVISOR: u32 = 2;
 
 static RELEASE_HOOK: OnceLock<fn()> = OnceLock::new();
 
@@ -94,6 +95,7 @@ mod tests {
     #[test]
     fn an_idle_thread_returns_memory_and_a_busy_one_keeps_it() {
         assert_eq!(releases(1), 5);
-        assert_eq!(releases(50), 0);
+        assert_eq!(releases(30), 5);
+        assert_eq!(releases(60), 0);
     }
 }

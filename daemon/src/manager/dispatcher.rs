@@ -176,6 +176,9 @@ impl Dispatcher {
 /// The messages to a node on its session.
 pub type Stream = rpc::Stream<pb::ToNode>;
 
+/// The messages are boxed, because a channel allocates room for 32 of them at a time.
+type SessionSender = mpsc::Sender<Result<Box<Down>, Status>>;
+
 #[tonic::async_trait]
 impl pb::dispatcher_server::Dispatcher for Dispatcher {
     type SessionStream = Stream;
@@ -205,7 +208,7 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
             };
             let (epoch, start_index) = match opened {
                 Ok(Ok(opened)) => opened,
-                Ok(Err(refusal)) => return drop(sender.send(Ok(pb::ToNode { what: Some(refusal) })).await),
+                Ok(Err(refusal)) => return drop(sender.send(Ok(Box::new(refusal))).await),
                 Err(status) => return drop(sender.send(Err(status)).await),
             };
             let session = Session {
@@ -225,7 +228,8 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
             };
             session.run(tokio_stream::iter(backlog).map(Ok).chain(incoming)).await;
         });
-        Ok(Response::new(stream_from_channel(receiver)))
+        let to_node = |what: Box<Down>| pb::ToNode { what: Some(*what) };
+        Ok(Response::new(Box::pin(stream_from_channel(receiver).map(move |what| what.map(to_node)))))
     }
 
     async fn list_needed_images(
@@ -432,7 +436,7 @@ struct Session {
     applied_generation: watch::Sender<u64>,
     manager: Arc<Manager>,
     leadership: Arc<Leadership>,
-    sender: mpsc::Sender<Result<pb::ToNode, Status>>,
+    sender: SessionSender,
     /// The node's certificate and trusted roots, as it last reported them.
     certificate_report: watch::Sender<pb::Papers>,
     /// The node's volumes, as it last reported them.

@@ -31,6 +31,9 @@ const UPDATE_FIELD: u32 = 7;
 const PARTS_FIELD: u32 = 3;
 /// Directory parts smaller than this are copied, which is cheaper than sending them as separate buffers.
 const COPY_THRESHOLD_BYTES: usize = 1 << 10;
+/// Consecutive buffers are joined up to this size. Each frame costs a system call, and a slot in a queue of the
+/// connection that never shrinks.
+const JOINED_BYTES_MAX: usize = 48 << 10;
 /// The initial buffer of each session for messages from its node, in bytes. Most of these are heartbeats; the
 /// buffer grows for others.
 const RECEIVE_BUFFER_BYTES: usize = 1 << 10;
@@ -100,14 +103,33 @@ fn encode_frames(responses: Stream) -> impl futures_util::Stream<Item = Result<F
     responses
         .chain(stream::once(ready(Err(Status::ok("")))))
         .scan(false, |has_ended, reply| {
-            let frames = reply.map_or_else(
-                |status| vec![Frame::trailers(status_trailers(&status))],
-                |message| encode_chunks(&message).into_iter().map(Frame::data).collect(),
-            );
-            let was_ended = std::mem::replace(has_ended, frames.iter().any(Frame::is_trailers));
-            ready((!was_ended).then_some(frames))
+            let was_ended = std::mem::replace(has_ended, reply.is_err());
+            ready((!was_ended).then_some(reply))
         })
-        .flat_map(|frames| stream::iter(frames.into_iter().map(Ok)))
+        .flat_map(|reply| {
+            let chunks = reply.as_ref().map(encode_chunks).unwrap_or_default();
+            let trailers = reply.err().map(|status| Frame::trailers(status_trailers(&status)));
+            stream::iter(join_small_chunks(chunks).map(Frame::data).chain(trailers).map(Ok))
+        })
+}
+
+/// Joins lazily, so that a slow node does not hold a copy of a whole message.
+fn join_small_chunks(chunks: Vec<Bytes>) -> impl Iterator<Item = Bytes> {
+    let mut chunks = chunks.into_iter();
+    std::iter::from_fn(move || {
+        let mut length = 0;
+        let fits = |chunk: &&Bytes| {
+            length += chunk.len();
+            length <= JOINED_BYTES_MAX
+        };
+        let count = chunks.as_slice().iter().take_while(fits).count();
+        if count < 2 {
+            return chunks.next();
+        }
+        let joined = chunks.as_slice()[..count].concat();
+        chunks.nth(count - 1);
+        Some(joined.into())
+    })
 }
 
 fn status_trailers(status: &Status) -> HeaderMap {
@@ -213,6 +235,14 @@ mod tests {
                 assert!(chunks.iter().any(|chunk| chunk.as_ptr() == part.as_ptr()), "it is shared");
             }
         }
+    }
+
+    #[test]
+    fn many_small_deltas_become_few_frames() {
+        let message = update(&[[2_000; 100].as_slice(), &[200_000, 1]].concat(), vec![]);
+        let frames: Vec<Bytes> = join_small_chunks(encode_chunks(&message)).collect();
+        assert_eq!(read(&frames), message);
+        assert_eq!(frames.len(), 7);
     }
 
     #[tokio::test]

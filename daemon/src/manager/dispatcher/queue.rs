@@ -2,7 +2,7 @@
 //! so it neither retries nor counts as lost.
 
 use super::super::{Leadership, Manager};
-use super::{open, replace_lost_member};
+use super::{SessionSender, open, replace_lost_member};
 use crate::clock;
 use rswarm_control::ids::NodeId;
 use rswarm_proto::v1 as pb;
@@ -10,7 +10,6 @@ use rswarm_proto::v1::from_node::What as Up;
 use rswarm_proto::v1::to_node::What as Down;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
 /// The number of sessions that are recorded in the log concurrently.
@@ -44,7 +43,7 @@ pub(super) async fn admit(
 pub(super) async fn keep_waiting(
     (manager, leadership): (&Manager, &Leadership),
     node: NodeId,
-    (incoming, sender): (&mut Streaming<pb::FromNode>, &mpsc::Sender<Result<pb::ToNode, Status>>),
+    (incoming, sender): (&mut Streaming<pb::FromNode>, &SessionSender),
     backlog: &mut Vec<pb::FromNode>,
 ) {
     while backlog.len() < BACKLOG_MAX {
@@ -65,7 +64,7 @@ pub(super) async fn keep_waiting(
             now_ms: now.0,
             ..pb::HeartbeatReply::default()
         };
-        let _ = sender.try_send(Ok(pb::ToNode { what: Some(Down::Heartbeat(reply)) }));
+        let _ = sender.try_send(Ok(Box::new(Down::Heartbeat(reply))));
     }
     sender.closed().await;
 }

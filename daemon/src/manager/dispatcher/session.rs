@@ -10,6 +10,8 @@ use super::{
     reaches_quorum, rejection_message, replace_lost_member, superseded_message,
 };
 use crate::clock;
+use futures_util::FutureExt as _;
+use futures_util::stream::FuturesUnordered;
 use rswarm_control::model::{Node, NodeStatus, Payload, Role};
 use rswarm_control::root_ca;
 use rswarm_control::state::Report;
@@ -26,20 +28,27 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
 impl Session {
-    pub(super) async fn run(self, mut incoming: impl Stream<Item = Result<pb::FromNode, Status>> + Unpin) {
+    pub(super) async fn run(
+        self,
+        mut incoming: impl Stream<Item = Result<pb::FromNode, Status>> + Send + Unpin,
+    ) {
         let Some(wake) = self.leadership.session_progress.open(self.node, self.epoch) else {
             let _ = self.send(superseded_message()).await;
             tracing::info!(node = %self.node, "session closed: superseded by a newer one");
             return;
         };
-        let why = tokio::select! {
-            () = self.leadership.stop.cancelled() => "this manager is no longer the leader",
-            () = self.push(&wake) => "cannot send to the node",
-            () = self.record_certificates() => "this manager has stopped",
-            () = volumes::record_volumes(self.manager.cluster(), self.node, self.volumes.subscribe()) => "this manager has stopped",
-            () = host_reports::record(self.manager.cluster(), self.node, self.host.subscribe()) => "this manager has stopped",
-            why = self.receive_messages(&mut incoming, &wake) => why,
-        };
+        let (cluster, stopped) = (self.manager.cluster(), |()| "this manager has stopped");
+        // Unlike `select!`, this does not poll all parts for each heartbeat.
+        let mut parts = FuturesUnordered::from_iter([
+            self.leadership.stop.cancelled().map(|()| "this manager is no longer the leader").boxed(),
+            self.push(&wake).map(|()| "cannot send to the node").boxed(),
+            self.record_certificates().map(stopped).boxed(),
+            volumes::record_volumes(cluster, self.node, self.volumes.subscribe()).map(stopped).boxed(),
+            host_reports::record(cluster, self.node, self.host.subscribe()).map(stopped).boxed(),
+            self.receive_messages(&mut incoming, &wake).boxed(),
+        ]);
+        let why = parts.next().await.unwrap_or_default();
+        drop(parts);
         self.leadership.session_progress.close(self.node, self.epoch);
         tracing::info!(node = %self.node, why, "session closed");
     }
@@ -56,12 +65,16 @@ impl Session {
         let mut taken = self.applied_generation.subscribe();
         loop {
             let list = manager_list.borrow_and_update().clone();
-            let latest = tables.latest();
-            let (state, index) = (&latest.state, latest.state.applied_index());
+            // No state is held across a wait: thousands of sessions would each keep another version in memory.
+            let (sequence, index, node, is_removed) = {
+                let LatestState { sequence, state, .. } = tables.latest();
+                let is_removed = state.removed_at(self.node).is_some();
+                (sequence, state.applied_index(), state.node(self.node).cloned(), is_removed)
+            };
             if index >= self.start_index {
-                match state.node(self.node) {
+                match &node {
                     None => {
-                        if state.removed_at(self.node).is_some() {
+                        if is_removed {
                             let text = "this node was removed from the cluster";
                             let _ = self.send(rejection_message(pb::rejection::Reason::Removed, text)).await;
                         }
@@ -85,7 +98,7 @@ impl Session {
                 // An urgent change does not wait for the node to acknowledge the previous one.
                 let is_urgent = wake.take_urgent();
                 let may_follow = is_urgent || in_flight.is_none();
-                let is_change = session_state.table_version < latest.sequence;
+                let is_change = session_state.table_version < sequence;
                 if missed || (is_change && may_follow) {
                     // An urgent change does not queue behind other nodes' changes either.
                     let (permit, is_urgent) = tokio::select! {
@@ -100,19 +113,17 @@ impl Session {
                     let missed = self.missed_delta.swap(false, Ordering::Relaxed) || missed;
                     let deltas = deltas.filter(|_| !missed);
                     let done = self
-                        .send_updates(&mut session_state, &latest, deltas, permit, (wake, is_urgent))
+                        .send_updates(&mut session_state, latest, deltas, permit, (wake, is_urgent))
                         .await;
                     let Ok(sent) = done else { return };
                     in_flight = sent.map(|generation| (generation, Instant::now() + DELTA_ACK_TIMEOUT));
                 }
             }
-            if session_state.table_version > latest.sequence {
+            if session_state.table_version > sequence {
                 // The node's own record may have changed during the wait, so check it again.
                 continue;
             }
-            // Releases the state, which would otherwise stay in memory during the wait.
-            let is_behind = session_state.table_version < latest.sequence;
-            drop(latest);
+            let is_behind = session_state.table_version < sequence;
             let may_continue = async {
                 match in_flight.filter(|_| is_behind) {
                     Some((generation, until)) => {
@@ -177,7 +188,7 @@ impl Session {
     pub(super) async fn send_updates(
         &self,
         session_state: &mut SessionState,
-        latest: &LatestState,
+        latest: LatestState,
         deltas: Option<Vec<Arc<TableDelta>>>,
         permit: Option<SemaphorePermit<'_>>,
         hurry: (&SessionWaker, bool),
@@ -191,13 +202,13 @@ impl Session {
             if is_touched { session_state.assignment_update(state, self.node) } else { (None, false) };
         let table = match self.follows_updates {
             true => {
-                let update = session_state.update(latest, deltas).await;
+                let update = session_state.update(&latest, deltas).await;
                 let update = update.inspect_err(
                     |error| tracing::error!(node = %self.node, %error, "cannot encode the node's table"),
                 );
                 update.map_err(drop)?.map(Down::Update)
             }
-            false => session_state.changed_table(latest, self.node).map(Down::Table),
+            false => session_state.changed_table(&latest, self.node).map(Down::Table),
         };
         // Release the permit early if sending has to wait for task stops, payloads or a large table.
         let payloads = message
@@ -206,8 +217,9 @@ impl Session {
         let permit = permit.filter(|_| !ends && payloads.is_empty() && !table.as_ref().is_some_and(is_large));
 
         let sent = table.as_ref().map(|_| index);
-        self.send_table(table, index, hurry).await?;
         session_state.table_version = latest.sequence;
+        drop(latest);
+        self.send_table(table, index, hurry).await?;
         if ends {
             // A task is told to stop once no node routes new connections to it. A new leader does not know yet
             // which nodes are alive, so it only uses the short timeout.
@@ -308,7 +320,7 @@ impl Session {
     }
 
     pub(super) async fn send(&self, what: Down) -> Result<(), ()> {
-        self.sender.send(Ok(pb::ToNode { what: Some(what) })).await.map_err(|_| ())
+        self.sender.send(Ok(Box::new(what))).await.map_err(|_| ())
     }
 
     /// If the node is a manager, records its clock and returns the time that schedules follow.
@@ -331,9 +343,8 @@ impl Session {
             let Ok(message) = message else { return "connection lost" };
             let received_at = Instant::now();
             let state = self.manager.cluster().state();
-            self.leadership
-                .heartbeats
-                .record_heartbeat(self.node, clock::cluster_time_after(state.cluster_time()));
+            let now = clock::cluster_time_after(state.cluster_time());
+            self.leadership.heartbeats.record_heartbeat(self.node, now);
             if state.node(self.node).is_some_and(|node| node.status != NodeStatus::Ready) {
                 self.leadership.heartbeats.wake();
             }
@@ -359,11 +370,11 @@ impl Session {
                         sequence: heartbeat.sequence,
                         confirmed,
                         pause_ms: pause.as_millis() as u32,
-                        now_ms: clock::cluster_time_after(state.cluster_time()).0,
+                        now_ms: now.0,
                         wall_ms: self.exchange_clocks(heartbeat.wall_ms).map_or(0, |time| time.0),
                     };
                     // If the queue is full, drop the reply: the node detects a slow session by itself.
-                    let _ = self.sender.try_send(Ok(pb::ToNode { what: Some(Down::Heartbeat(reply)) }));
+                    let _ = self.sender.try_send(Ok(Box::new(Down::Heartbeat(reply))));
                 }
                 Some(Up::Reports(reports)) => {
                     if reports.reports.len() > REPORTS_MAX {
