@@ -3,7 +3,6 @@
 use crate::table::Certificate;
 use anyhow::{Context as _, Result};
 use arc_swap::{ArcSwap, ArcSwapOption};
-use rustls::ServerConfig;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -75,19 +74,6 @@ impl Certificates {
             .filter(|(expires_at, _)| *expires_at > now())
             .or_else(|| self.hosts.load().find(host));
         found.or(own).map(|(_, key)| key)
-    }
-
-    /// The TLS configuration for client connections.
-    ///
-    /// # Errors
-    /// If TLS is not available.
-    pub(crate) fn config(self: &Arc<Self>) -> Result<Arc<ServerConfig>> {
-        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
-        let config = config.with_safe_default_protocol_versions().context("TLS is not available")?;
-        let mut config = config.with_no_client_auth().with_cert_resolver(self.clone());
-        let protocols: [&[u8]; 3] = [b"h2", b"http/1.1", ACME_TLS_ALPN];
-        config.alpn_protocols = protocols.map(<[u8]>::to_vec).into();
-        Ok(Arc::new(config))
     }
 }
 

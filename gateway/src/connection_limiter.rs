@@ -1,11 +1,13 @@
 //! Limits client connections, both in total and per client.
 
+use crate::workers::Assignment;
+use rustix::net::sockopt;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// The maximum number of concurrent client connections.
@@ -29,6 +31,7 @@ pub(crate) struct ConnectionPermit {
     limiter: ConnectionLimiter,
     address: IpAddr,
     _permit: OwnedSemaphorePermit,
+    _assignment: Option<Assignment>,
 }
 
 impl ConnectionLimiter {
@@ -50,7 +53,15 @@ impl ConnectionLimiter {
             return None;
         }
         *count += 1;
-        Some(ConnectionPermit { limiter: self.clone(), address, _permit: permit })
+        Some(ConnectionPermit { limiter: self.clone(), address, _permit: permit, _assignment: None })
+    }
+}
+
+impl ConnectionPermit {
+    /// Counts the connection toward its worker's load for as long as the permit is held.
+    pub(crate) fn with_assignment(mut self, assignment: Option<Assignment>) -> Self {
+        self._assignment = assignment;
+        self
     }
 }
 
@@ -74,22 +85,44 @@ pub(crate) fn client_key(address: IpAddr) -> IpAddr {
     }
 }
 
+/// Sets the options of a connection that has not inherited them from its listener, because it was in the backlog.
+pub(crate) fn ensure_socket_options(socket: &impl AsFd) -> io::Result<()> {
+    // This option is set last.
+    if sockopt::socket_keepalive(socket)? { Ok(()) } else { set_socket_options(socket) }
+}
+
 /// Sets the socket options of a client connection. TCP keepalive closes it if the client's machine disappears: a
 /// WebSocket may be idle for days, and would otherwise hold its permit forever.
-pub(crate) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
-    use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl};
-    stream.set_nodelay(true)?;
-    socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_MAX)?;
-    set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
-    set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
-    set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
-    Ok(set_socket_keepalive(stream, true)?)
+pub(crate) fn set_socket_options(socket: &impl AsFd) -> io::Result<()> {
+    sockopt::set_tcp_nodelay(socket, true)?;
+    socket2::SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_MAX)?;
+    sockopt::set_tcp_keepidle(socket, KEEPALIVE_IDLE)?;
+    sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES)?;
+    Ok(sockopt::set_socket_keepalive(socket, true)?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::net::TcpListener;
+    use std::net::{TcpListener, TcpStream};
+
+    #[test]
+    fn connections_have_their_options_even_if_they_precede_those_of_the_listener() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        for _ in 0..2 {
+            let _client = TcpStream::connect(listener.local_addr().expect("an address")).expect("it listens");
+            set_socket_options(&listener).expect("valid options");
+            let (stream, _) = listener.accept().expect("a connection");
+            ensure_socket_options(&stream).expect("valid options");
+            assert_eq!(sockopt::tcp_nodelay(&stream), Ok(true));
+            assert_eq!(sockopt::socket_keepalive(&stream), Ok(true));
+            assert_eq!(sockopt::tcp_keepidle(&stream), Ok(KEEPALIVE_IDLE));
+            assert_eq!(sockopt::tcp_keepintvl(&stream), Ok(KEEPALIVE_INTERVAL));
+            assert_eq!(sockopt::tcp_keepcnt(&stream), Ok(KEEPALIVE_PROBES));
+            assert_eq!(socket2::SockRef::from(&stream).tcp_notsent_lowat().ok(), Some(UNSENT_MAX));
+        }
+    }
     use tokio::sync::Semaphore;
 
     #[tokio::test]
@@ -110,17 +143,5 @@ mod tests {
         assert!(try_acquire("192.0.2.1", false).is_some(), "a place is free again");
         taken.clear();
         assert!(limiter.lock_counts().is_empty() && permits.available_permits() == CONNECTIONS_MAX);
-    }
-
-    #[tokio::test]
-    async fn tcp_keepalive_is_enabled_for_clients() {
-        use rustix::net::sockopt::{socket_keepalive, tcp_keepidle};
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = listener.local_addr().expect("it has an address");
-        let (client, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
-        let (_client, (accepted, _)) = (client.expect("it listens"), accepted.expect("a client"));
-        set_socket_options(&accepted).expect("it is open");
-        assert!(socket_keepalive(&accepted).expect("it is open"));
-        assert_eq!(tcp_keepidle(&accepted).expect("it is open"), KEEPALIVE_IDLE);
     }
 }

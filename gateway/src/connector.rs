@@ -4,7 +4,7 @@
 //! connects directly, with sockets from its [`SocketPool`].
 
 use crate::daemon_protocol::{ConnectRequest, REACHED, UNREACHABLE, receive_response, send_request};
-use crate::departure::ActiveTasks;
+use crate::departure::{ActiveTasks, TaskStream};
 use crate::socket_pool::SocketPool;
 use crate::table::{Table, Task};
 use rswarm_routes::Protocol;
@@ -109,9 +109,10 @@ impl Connector {
         match self {
             Self::Direct => {
                 let address = SocketAddrV4::new(task.address, port);
-                UpstreamStream::wrap(timeout(time_limit, TcpStream::connect(address)).await??, |socket| {
-                    socket
-                })
+                UpstreamStream::wrap(
+                    timeout(time_limit, TcpStream::connect(address)).await??,
+                    TaskStream::unwatched,
+                )
             }
             Self::Daemon(daemon) => daemon.connect(ConnectRequest { task, port }, time_limit).await,
         }

@@ -1,7 +1,9 @@
 //! Shortens the TCP timeout for tasks that were removed from the table. A draining task still acknowledges packets, so
 //! it is unaffected. A task on a lost node does not, so its requests fail sooner than the daemon restart timeout.
 
+use crate::coalesce;
 use crate::table::{Table, Task};
+use crate::when_woken::poll_when_woken;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl, set_tcp_user_timeout};
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
@@ -40,11 +42,16 @@ impl ActiveTasks {
     pub(crate) fn wrap_stream(&self, socket: TcpStream, task: Task) -> TaskStream {
         let mut tasks = self.0.subscribe();
         let departure = async move { drop(tasks.wait_for(|tasks| !tasks.contains(&task)).await) };
-        TaskStream { socket, task_removed: Some(Box::pin(departure)) }
+        TaskStream { socket, task_removed: Some(Box::pin(poll_when_woken(departure))) }
     }
 }
 
 impl TaskStream {
+    /// A connection whose timeout never changes.
+    pub(crate) fn unwatched(socket: TcpStream) -> Self {
+        Self { socket, task_removed: None }
+    }
+
     /// Checks the table whenever the socket would block.
     fn watch<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if polled.is_pending() && self.task_removed.as_mut().is_some_and(|it| it.as_mut().poll(cx).is_ready())
@@ -81,7 +88,7 @@ impl AsyncWrite for TaskStream {
         cx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.socket).poll_write_vectored(cx, parts);
+        let polled = coalesce::poll_send(&mut self.socket, cx, parts);
         self.watch(cx, polled)
     }
 

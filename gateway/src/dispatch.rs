@@ -18,16 +18,14 @@ use http::{Request, Response, StatusCode, Version};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 use rswarm_routes::{Route, address};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
 /// The client's side of a connection.
 pub(crate) struct Client {
-    pub(crate) address: SocketAddr,
-    /// The local port that the client connected to.
-    pub(crate) port: u16,
-    pub(crate) is_tls: bool,
+    pub(crate) gateway: Arc<Gateway>,
+    pub(crate) arrival: ConnectionInfo,
     /// The server name (SNI) for which the client received a certificate.
     pub(crate) server_name: Option<String>,
     pub(crate) activity: Arc<ConnectionActivity>,
@@ -40,15 +38,20 @@ struct AbortGuard<'a>(Option<&'a Counters>);
 
 impl Gateway {
     /// Responds to a request, counts it, and logs it if that is enabled.
-    pub(crate) async fn handle_request(&self, client: &Client, request: Request<Incoming>) -> Response<Body> {
+    pub(crate) async fn handle_request(
+        &self,
+        client: &Client,
+        request: Box<Request<Incoming>>,
+    ) -> Response<Body> {
         let started = Instant::now();
         let view = self.view();
         let line = view.settings.log.then(|| {
-            let address = origin::client(client.address.ip(), request.headers(), &view.settings);
+            let address = origin::client(client.arrival.peer, request.headers(), &view.settings);
             Line::new(address, &authority(&request).unwrap_or_default(), &request)
         });
-        let mut response = self.respond(&view, client, request).await.unwrap_or_else(|early| *early);
-        let counters = response.extensions_mut().remove::<Arc<Counters>>();
+        let mut counters = None;
+        let response =
+            self.respond(&view, client, request, &mut counters).await.unwrap_or_else(|early| *early);
         match &counters {
             Some(counters) if response.extensions().get::<Aborted>().is_some() => counters.add_aborted(),
             Some(counters) => counters.add(response.status(), started.elapsed()),
@@ -59,24 +62,26 @@ impl Gateway {
         line.log_on_completion(response, by, started, self.log.clone()).map(|body| body.boxed_unsync())
     }
 
-    /// Produces the response. A routed response carries the counters of the service version that served it.
+    /// Produces the response. For a routed request, sets `counters` to those of the service version that served it.
     async fn respond(
         &self,
         view: &RoutingView,
         client: &Client,
-        mut request: Request<Incoming>,
+        mut request: Box<Request<Incoming>>,
+        counters: &mut Option<Arc<Counters>>,
     ) -> Result<Response<Body>, EarlyResponse> {
         let (authority, host, path) = self.validate(client, &request)?;
         if let Some(text) = view.challenge_response(&host, &path) {
             return Ok(local_response(StatusCode::OK, TEXT_PLAIN, format!("{text}\n")));
         }
         let upgrade = Upgrade::take(&mut request);
-        let (mut request, upload) = self.with_client_body(client, request);
+        let (mut request, upload) = self.with_client_body(client, *request);
         if let Some(webhook) = view.webhooks.iter().find(|it| it.path == path && it.host == host) {
             return Box::pin(self.deliver_webhook(webhook, request)).await;
         }
-        let target = request.uri().path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/"));
-        let arrival = ConnectionInfo { peer: client.address.ip(), port: client.port, is_tls: client.is_tls };
+        let target =
+            request.uri().path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
+        let arrival = &client.arrival;
         let origin = Origin::new(arrival, &authority, request.headers(), &view.settings);
         let head = request.headers_mut();
         let hop_by_hop =
@@ -96,7 +101,7 @@ impl Gateway {
                 values.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()).collect()
             };
             let (method, query) = (request.method().as_str(), target.query().unwrap_or_default());
-            let routed = rswarm_routes::Request::get(client.is_tls, &host, &path);
+            let routed = rswarm_routes::Request::get(arrival.is_tls, &host, &path);
             let routed =
                 rswarm_routes::Request { query, method, peer: arrival.peer, headers: &headers, ..routed };
             find_route(view, &routed, &origin, &request)?
@@ -111,19 +116,20 @@ impl Gateway {
             client,
             origin,
             service,
-            request,
+            request: &mut request,
             upload,
             host: &authority,
-            path: path.clone(),
+            path,
             target: target.as_str(),
             response_steps: Vec::new(),
             cookies: Vec::new(),
             in_flight: Vec::new(),
+            task_counters: None,
         };
         let mut pending = AbortGuard(Some(&service.counters));
-        let mut response = exchange.run(route, upgrade).await;
+        let response = exchange.run(route, upgrade).await;
         pending.0 = None;
-        response.extensions_mut().get_or_insert_with(|| service.counters.clone());
+        *counters = exchange.task_counters.take().or_else(|| Some(service.counters.clone()));
         Ok(response)
     }
 
@@ -151,7 +157,7 @@ impl Gateway {
         let is_misdirected = match &client.server_name {
             Some(name) => *name != host && !self.certificates.have_same_certificate(name, &host),
             None => {
-                client.is_tls
+                client.arrival.is_tls
                     && host.parse::<IpAddr>().is_err()
                     && !self.certificates.have_same_certificate(&host, &host)
             }

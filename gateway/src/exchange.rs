@@ -2,6 +2,7 @@
 //! responds.
 
 use crate::body::{Body, BodyError, GuardedBody, empty, error};
+use crate::counts::Counters;
 use crate::dispatch::Client;
 use crate::forward::{self, Delivery, Failure, TaskResponse};
 use crate::gateway::Gateway;
@@ -34,7 +35,7 @@ pub(crate) struct Exchange<'a> {
     pub(crate) client: &'a Client,
     pub(crate) origin: Origin<'a>,
     pub(crate) service: &'a Service,
-    pub(crate) request: Request<Body>,
+    pub(crate) request: &'a mut Request<Body>,
     /// The state of the body, if there is one.
     pub(crate) upload: Option<Arc<Upload>>,
     /// The host and the path that the task gets.
@@ -46,6 +47,8 @@ pub(crate) struct Exchange<'a> {
     /// Cookies for the client from the authentication service.
     pub(crate) cookies: Vec<HeaderValue>,
     pub(crate) in_flight: Vec<InFlight>,
+    /// The counters of the task that has responded.
+    pub(crate) task_counters: Option<Arc<Counters>>,
 }
 
 impl<'a> Exchange<'a> {
@@ -111,13 +114,13 @@ impl<'a> Exchange<'a> {
                 self.origin.is_tls,
             );
         }
-        response.extensions_mut().insert(task.counters);
+        self.task_counters = Some(task.counters);
         Ok(response)
     }
 
     /// Takes the request and converts it into the upstream request for the task.
-    fn upstream_request(&mut self, route: &Route) -> Result<Request<Body>, EarlyResponse> {
-        let mut request = std::mem::replace(&mut self.request, Request::new(empty()));
+    fn upstream_request(&mut self, route: &Route) -> Result<Box<Request<Body>>, EarlyResponse> {
+        let mut request = Box::new(std::mem::replace(self.request, Request::new(empty())));
         let (uri, path) = (request.uri(), if self.path.is_empty() { "/" } else { &self.path });
         let target = match (uri.path_and_query(), uri.query()) {
             (Some(same), _) if same.as_str().starts_with('/') && same.path() == path => Ok(same.clone()),
@@ -137,7 +140,7 @@ impl<'a> Exchange<'a> {
             request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         if request.headers().contains_key(EXPECT) {
-            hyper::ext::on_informational(&mut request, move |response| {
+            hyper::ext::on_informational(&mut *request, move |response| {
                 (response.status() == StatusCode::CONTINUE).then(|| upload.body_requested.cancel());
             });
         }

@@ -4,10 +4,11 @@ use crate::body::{Body, empty};
 use crate::canary::{Attempt, Outcome};
 use crate::connector::{UpstreamTarget, is_unreachable};
 use crate::gateway::Gateway;
+use crate::headers;
 use crate::meter::OpenRequest;
 use crate::upload::Upload;
 use crate::view::{LoadGuard, Service, Task};
-use http::header::{HOST, HeaderValue};
+use http::header::HOST;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Method, Request, Response, Uri, Version};
 use hyper::body::{Body as _, Incoming};
@@ -32,7 +33,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A request on its way to a service.
 pub(crate) struct Delivery<'a> {
     /// The request, for as long as it can be sent.
-    pub(crate) request: Option<Request<Body>>,
+    pub(crate) request: Option<Box<Request<Body>>>,
     pub(crate) upload: Option<Arc<Upload>>,
     pub(crate) client: IpAddr,
     pub(crate) target: Target,
@@ -208,7 +209,7 @@ impl Gateway {
                     && self.view().service_named(&service.name).is_some_and(|it| it.tasks.is_empty())
             };
             delivery.request = Some(match error.take_message() {
-                Some(unsent) => unsent,
+                Some(unsent) => Box::new(unsent),
                 None => {
                     spare.filter(|_| is_idle() || self.try_withdraw_retry()).ok_or(Failure::NoResponse)?
                 }
@@ -230,8 +231,8 @@ fn is_idempotent(method: &Method) -> bool {
 }
 
 /// A copy of a request without a body.
-fn clone_without_body(request: &Request<Body>) -> Request<Body> {
-    let mut copy = Request::new(empty());
+fn clone_without_body(request: &Request<Body>) -> Box<Request<Body>> {
+    let mut copy = Box::new(Request::new(empty()));
     copy.method_mut().clone_from(request.method());
     copy.uri_mut().clone_from(request.uri());
     *copy.version_mut() = request.version();
@@ -249,15 +250,16 @@ pub(crate) fn set_upstream_target(
     let host = if target.keeps_host { host } else { "localhost" };
     let mut parts = http::uri::Parts::default();
     parts.path_and_query = Some(rest);
-    request.headers_mut().remove(HOST);
     match target.protocol {
         Protocol::Http1 | Protocol::Https => {
             *request.version_mut() = Version::HTTP_11;
-            if let Ok(host) = HeaderValue::from_str(host) {
-                request.headers_mut().insert(HOST, host);
-            }
+            match headers::host_value(request.headers(), host) {
+                Some(host) => request.headers_mut().insert(HOST, host),
+                None => request.headers_mut().remove(HOST),
+            };
         }
         Protocol::Http2 => {
+            request.headers_mut().remove(HOST);
             *request.version_mut() = Version::HTTP_2;
             parts.authority = host.parse::<Authority>().ok();
             parts.scheme = parts.authority.is_some().then_some(Scheme::HTTP);

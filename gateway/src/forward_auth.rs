@@ -39,7 +39,7 @@ impl Exchange<'_> {
         headers::set(header_map, "x-forwarded-uri", &format!("{}{query}", self.path));
         forward::set_upstream_target(&mut check, *target, authority, path.parse().map_err(|_| failed())?);
         let mut delivery = Delivery {
-            request: Some(check),
+            request: Some(Box::new(check)),
             upload: None,
             client: self.origin.client,
             target: *target,

@@ -24,7 +24,7 @@ use tokio::sync::{Notify, Semaphore};
 /// A reverse proxy that serves HTTP for the services in its table.
 pub struct Gateway {
     pub(crate) certificates: Arc<Certificates>,
-    pub(crate) idle_connections: Arc<ConnectionPool>,
+    pub(crate) idle_connections: ConnectionPool,
     pub(crate) limiters: Limiters,
     pub(crate) log: Log,
     pub(crate) passwords: Passwords,
@@ -59,7 +59,7 @@ impl Gateway {
     pub fn with_log(connector: Connector, timeouts: ClientTimeouts, log: Box<dyn Write + Send>) -> Arc<Self> {
         Arc::new(Self {
             certificates: Arc::default(),
-            idle_connections: Arc::default(),
+            idle_connections: ConnectionPool::default(),
             limiters: Limiters::default(),
             log: Log::new(log),
             passwords: Passwords::default(),

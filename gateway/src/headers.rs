@@ -58,6 +58,11 @@ pub(crate) fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
+/// A host as a header value. It shares the bytes of the `Host` header if they are the same.
+pub(crate) fn host_value(headers: &HeaderMap, host: &str) -> Option<HeaderValue> {
+    headers.get(HOST).filter(|value| *value == host).cloned().or_else(|| HeaderValue::from_str(host).ok())
+}
+
 /// The value of a client's cookie.
 pub(crate) fn cookie(headers: &HeaderMap, name: &str) -> Option<String> {
     let fields = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());

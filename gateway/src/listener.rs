@@ -2,30 +2,35 @@
 
 use crate::body::GuardedBody;
 use crate::certificates::ACME_TLS_ALPN;
+use crate::coalesce::CorkedStream;
 use crate::connection_limiter::{self, ConnectionPermit};
 use crate::dispatch::Client;
 use crate::gateway::Gateway;
+use crate::origin::ConnectionInfo;
 use crate::proxy_protocol::PeekedStream;
 use crate::timeouts::{ConnectionActivity, HEADER_BYTES_MAX, MonitoredStream};
+use crate::tls::TlsAcceptor;
+use crate::when_woken::poll_when_woken;
+use crate::workers::Workers;
 use anyhow::{Context as _, Result};
 use http::header::UPGRADE;
 use http::{Method, Request};
-use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 /// The timeout for a client's TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,19 +60,52 @@ struct AcceptedConnection {
 }
 
 impl Gateway {
-    /// Serves a port until `closing` is canceled. Returns after the last response; tunnels keep running in the
-    /// background.
+    /// Serves a port on the current runtime until `closing` is canceled. Returns after the last response; tunnels keep
+    /// running in the background.
     ///
     /// # Errors
-    /// If the listener's address cannot be read, or TLS is not available.
+    /// If the listener is unusable, or TLS is not available.
     pub async fn serve(
         self: Arc<Self>,
         listener: TcpListener,
         is_tls: bool,
         closing: CancellationToken,
     ) -> Result<()> {
+        self.accept(None, listener, is_tls, closing).await
+    }
+
+    /// As [`Self::serve`], on worker threads. Keep a clone of `workers` for as long as tunnels should run.
+    ///
+    /// # Errors
+    /// If the listener is unusable, or TLS is not available.
+    pub fn serve_on(
+        self: Arc<Self>,
+        workers: Workers,
+        listener: std::net::TcpListener,
+        is_tls: bool,
+        closing: CancellationToken,
+    ) -> Pin<Box<dyn Future<Output = Result<()>> + Send>> {
+        // Boxed, so that the request path is compiled in this crate, which is optimized for speed.
+        Box::pin(async move {
+            listener.set_nonblocking(true)?;
+            let runtime = workers.acceptor().clone();
+            let accepting = runtime.spawn(async move {
+                self.accept(Some(workers), TcpListener::from_std(listener)?, is_tls, closing).await
+            });
+            AbortOnDropHandle::new(accepting).await?
+        })
+    }
+
+    async fn accept(
+        self: Arc<Self>,
+        workers: Option<Workers>,
+        listener: TcpListener,
+        is_tls: bool,
+        closing: CancellationToken,
+    ) -> Result<()> {
         let port = listener.local_addr().context("cannot get the listener's address")?.port();
-        let acceptor = if is_tls { Some(TlsAcceptor::from(self.certificates.config()?)) } else { None };
+        let acceptor = if is_tls { Some(TlsAcceptor::new(self.certificates.clone())?) } else { None };
+        connection_limiter::set_socket_options(&listener).context("cannot set the listener's options")?;
         let connections = TaskTracker::new();
         loop {
             let global_permit = self.permits.clone().acquire_owned().await?;
@@ -88,9 +126,20 @@ impl Gateway {
                 tracing::debug!(client = %address, "client exceeded its connection limit");
                 continue;
             };
-            let (permit, closing) = (Arc::new(permit), closing.clone());
+            let (assignment, other_runtime) = workers.as_ref().map(Workers::assign).unzip();
+            let (permit, closing) = (Arc::new(permit.with_assignment(assignment)), closing.clone());
             let accepted = AcceptedConnection { address, port, is_tls, server_name: None, permit, closing };
-            connections.spawn(self.clone().handle_connection(stream, acceptor.clone(), accepted));
+            let (gateway, acceptor) = (self.clone(), acceptor.clone());
+            let Some(runtime) = other_runtime.flatten() else {
+                connections.spawn(gateway.handle_connection(stream, acceptor, accepted));
+                continue;
+            };
+            // Moves the socket to the other worker's epoll instance.
+            let _entered = runtime.enter();
+            match stream.into_std().and_then(TcpStream::from_std) {
+                Ok(stream) => drop(connections.spawn(gateway.handle_connection(stream, acceptor, accepted))),
+                Err(error) => tracing::warn!(port, %error, "cannot pass a connection to a worker"),
+            }
         }
         drop(listener);
         connections.close();
@@ -104,7 +153,7 @@ impl Gateway {
         acceptor: Option<TlsAcceptor>,
         mut accepted: AcceptedConnection,
     ) {
-        if let Err(error) = connection_limiter::set_socket_options(&stream) {
+        if let Err(error) = connection_limiter::ensure_socket_options(&stream) {
             tracing::debug!(client = %accepted.address, %error, "client has already disconnected");
             return;
         }
@@ -132,7 +181,7 @@ impl Gateway {
         };
         accepted.address = client.unwrap_or(accepted.address);
         let Some(acceptor) = acceptor else { return self.serve_http(stream, is_http2, accepted).await };
-        match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
+        match timeout(HANDSHAKE_TIMEOUT, Box::pin(acceptor.accept(stream))).await {
             // A TLS-ALPN-01 challenge needs only the handshake.
             Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(ACME_TLS_ALPN) => {}
             Ok(Ok(stream)) => {
@@ -152,21 +201,24 @@ impl Gateway {
     {
         let AcceptedConnection { address, port, is_tls, server_name, permit, closing } = accepted;
         let activity = ConnectionActivity::new(self.timeouts, is_http2);
-        let stream = TokioIo::new(MonitoredStream::new(stream, activity.clone()));
+        let stream = MonitoredStream::new(stream, activity.clone());
+        let arrival = ConnectionInfo::new(address.ip(), port, is_tls);
         let client =
-            Arc::new(Client { address, port, is_tls, server_name, activity: activity.clone(), permit });
+            Arc::new(Client { gateway: self, arrival, server_name, activity: activity.clone(), permit });
         let service = service_fn(move |request: Request<Incoming>| {
-            let (gateway, client) = (self.clone(), client.clone());
+            let client = client.clone();
             // This must happen before hyper reads more data.
             let busy = client.activity.begin();
             let may_upgrade = request.headers().contains_key(UPGRADE) || request.method() == Method::CONNECT;
             for _ in 0..usize::from(may_upgrade) + usize::from(!request.body().is_end_stream()) {
                 client.activity.begin_body();
             }
-            async move {
-                let response = gateway.handle_request(&client, request).await;
-                Ok::<_, Infallible>(response.map(|body| GuardedBody::new(body, busy).boxed_unsync()))
-            }
+            // Both are large, and would be copied at each step from here to the task.
+            let request = Box::new(request);
+            Box::pin(async move {
+                let response = client.gateway.handle_request(&client, request).await;
+                Ok::<_, Infallible>(response.map(|body| GuardedBody::new(body, busy)))
+            })
         });
         if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
@@ -177,9 +229,10 @@ impl Gateway {
                 .initial_connection_window_size(RECEIVE_WINDOW_BYTES)
                 .initial_stream_window_size(RECEIVE_WINDOW_BYTES);
             builder.max_send_buf_size(SEND_BUFFER_BYTES).enable_connect_protocol();
-            let connection = builder.serve_connection(stream, service);
-            drive_connection(connection, |connection| connection.graceful_shutdown(), &activity, &closing)
-                .await;
+            let stream = CorkedStream::new(stream);
+            let connection = Box::pin(builder.serve_connection(TokioIo::new(stream.clone()), service));
+            let uncork = |cx: &mut Context<'_>| stream.poll_uncork(cx);
+            drive_connection(connection, |it| it.graceful_shutdown(), uncork, &activity, &closing).await;
         } else {
             let mut builder = http1::Builder::new();
             // `Activity` enforces the timeouts for the whole connection.
@@ -187,32 +240,40 @@ impl Gateway {
                 .timer(TokioTimer::new())
                 .header_read_timeout(None::<Duration>)
                 .max_header_size(HEADER_BYTES_MAX);
+            builder.max_buf_size(HEADER_BYTES_MAX);
             let connection =
-                builder.max_buf_size(HEADER_BYTES_MAX).serve_connection(stream, service).with_upgrades();
-            drive_connection(connection, |connection| connection.graceful_shutdown(), &activity, &closing)
-                .await;
+                Box::pin(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
+            let flush = |_: &mut Context<'_>| Poll::Ready(Ok(()));
+            drive_connection(connection, |it| it.graceful_shutdown(), flush, &activity, &closing).await;
         }
     }
 }
 
 /// Drives a connection until it closes or its client times out. When the gateway shuts down, it still serves in-flight
-/// requests, and the first request of a connection that was just accepted.
+/// requests, and the first request of a connection that was just accepted. `flush` follows each poll.
 async fn drive_connection<C: Future<Output = hyper::Result<()>>>(
-    connection: C,
+    mut connection: Pin<Box<C>>,
     finish: fn(Pin<&mut C>),
+    flush: impl Fn(&mut Context<'_>) -> Poll<std::io::Result<()>>,
     activity: &ConnectionActivity,
     closing: &CancellationToken,
 ) {
-    let (mut connection, mut idle_timeout) = (pin!(connection), pin!(activity.wait_for_timeout()));
+    let poll = |connection: Pin<&mut C>, cx: &mut Context<'_>| {
+        let polled = connection.poll(cx);
+        // A blocked flush wakes the task, and is subject to the send timeout.
+        let _ = flush(cx)?;
+        polled.map_err(std::io::Error::other)
+    };
+    let mut idle_timeout = pin!(activity.wait_for_timeout());
     let mut last = pin!(async {
-        closing.cancelled().await;
+        poll_when_woken(closing.cancelled()).await;
         let _ = timeout(FIRST_REQUEST_TIMEOUT, activity.has_served()).await;
     });
     let mut is_closing = false;
     loop {
         tokio::select! {
             biased;
-            result = connection.as_mut() => {
+            result = poll_fn(|cx| poll(connection.as_mut(), cx)) => {
                 if let Err(error) = result {
                     tracing::debug!(%error, "client connection failed");
                 }
@@ -222,7 +283,7 @@ async fn drive_connection<C: Future<Output = hyper::Result<()>>>(
                 tracing::debug!("client connection timed out");
                 // GOAWAY tells an HTTP/2 client that none of its requests were lost.
                 finish(connection.as_mut());
-                let _ = timeout(SHUTDOWN_GRACE_PERIOD, connection.as_mut()).await;
+                let _ = timeout(SHUTDOWN_GRACE_PERIOD, poll_fn(|cx| poll(connection.as_mut(), cx))).await;
                 return;
             }
             () = last.as_mut(), if !is_closing => {

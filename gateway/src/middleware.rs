@@ -30,8 +30,8 @@ impl<'a> Exchange<'a> {
         let reject = |status, detail| Err(Box::new(error(status, detail)));
         let status = |code| StatusCode::from_u16(code).unwrap_or(StatusCode::FORBIDDEN);
         match middleware {
-            Middleware::BasicAuth(auth) => self.check_password(auth).await?,
-            Middleware::ForwardAuth(auth) => self.authorize(auth).await?,
+            Middleware::BasicAuth(auth) => Box::pin(self.check_password(auth)).await?,
+            Middleware::ForwardAuth(auth) => Box::pin(self.authorize(auth)).await?,
             Middleware::IpAllowList(list) => {
                 let address = self.origin.select(&list.strategy);
                 if !address.is_some_and(|address| list.ranges.iter().any(|range| range.contains(address))) {
@@ -43,7 +43,7 @@ impl<'a> Exchange<'a> {
                     return reject(StatusCode::FORBIDDEN, "");
                 }
             }
-            Middleware::RateLimit { limit, interval } => self.limit_rate(limit, *interval).await?,
+            Middleware::RateLimit { limit, interval } => Box::pin(self.limit_rate(limit, *interval)).await?,
             Middleware::InFlightLimit(limit) => {
                 match self.gateway.limiters.try_acquire(self.key(limit), limit.amount) {
                     Some(in_flight) => self.in_flight.push(in_flight),
@@ -66,10 +66,10 @@ impl<'a> Exchange<'a> {
                     changes.request.get("host").filter(|it| !it.is_empty()).map_or(self.host, String::as_str);
                 self.response_steps.push(ResponseStep::Headers(changes));
             }
-            Middleware::Cors(policy) => match cors::preflight_response(policy, &self.request) {
+            Middleware::Cors(policy) => match cors::preflight_response(policy, self.request) {
                 Some(response) => return Err(Box::new(response)),
                 None => {
-                    self.response_steps.push(ResponseStep::Cors(policy, cors::origin(&self.request).into()))
+                    self.response_steps.push(ResponseStep::Cors(policy, cors::origin(self.request).into()))
                 }
             },
             Middleware::Rewrite(rewrite) => match rewrite.apply(&self.path) {

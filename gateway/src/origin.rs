@@ -18,18 +18,26 @@ const X_FORWARDED_HOST: &str = "x-forwarded-host";
 const X_FORWARDED_PORT: &str = "x-forwarded-port";
 
 /// How a request has arrived at the gateway.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) struct ConnectionInfo {
     /// The address of the TCP peer.
     pub(crate) peer: IpAddr,
-    pub(crate) port: u16,
     pub(crate) is_tls: bool,
+    /// The peer's address and the local port, formatted once for all requests of the connection.
+    peer_value: Option<HeaderValue>,
+    port_value: HeaderValue,
+}
+
+impl ConnectionInfo {
+    pub(crate) fn new(peer: IpAddr, port: u16, is_tls: bool) -> Self {
+        Self { peer, is_tls, peer_value: address_value(peer), port_value: port.into() }
+    }
 }
 
 /// The client, scheme and host of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Origin<'a> {
-    arrival: ConnectionInfo,
+    arrival: &'a ConnectionInfo,
     /// Whether a trusted proxy forwarded the request.
     is_from_trusted_proxy: bool,
     /// The original client's address.
@@ -44,21 +52,22 @@ pub(crate) struct Origin<'a> {
 impl<'a> Origin<'a> {
     /// The origin of a request for `host` with these headers.
     pub(crate) fn new(
-        arrival: ConnectionInfo,
+        arrival: &'a ConnectionInfo,
         host: &'a str,
         header_map: &HeaderMap,
         settings: &GatewaySettings,
     ) -> Self {
         let is_from_trusted_proxy = settings.trusts(arrival.peer);
-        let scheme = header_map
-            .get(X_FORWARDED_PROTO)
-            .filter(|_| is_from_trusted_proxy)
-            .and_then(|scheme| scheme.to_str().ok());
+        if !is_from_trusted_proxy {
+            let (client, is_tls) = (arrival.peer.to_canonical(), arrival.is_tls);
+            return Self { arrival, is_from_trusted_proxy, client, forwarded: Vec::new(), is_tls, host };
+        }
+        let scheme = header_map.get(X_FORWARDED_PROTO).and_then(|scheme| scheme.to_str().ok());
         // Each proxy may have appended a scheme; the first one is the client's.
         let scheme = scheme.map(|schemes| schemes.split(',').next().unwrap_or_default().trim());
         let is_tls = scheme.map_or(arrival.is_tls, |scheme| ["https", "wss"].contains(&scheme));
         let mut forwarded = Vec::new();
-        for list in header_map.get_all(X_FORWARDED_FOR).iter().filter(|_| is_from_trusted_proxy) {
+        for list in header_map.get_all(X_FORWARDED_FOR) {
             forwarded.extend(list.to_str().unwrap_or_default().split(',').map(|entry| address(entry.trim())));
         }
         Self {
@@ -111,24 +120,30 @@ impl<'a> Origin<'a> {
                 name == X_REAL_IP || name == FORWARDED.as_str() || name.starts_with("x-forwarded-")
             });
         }
-        forwarded_for.push_str(&peer.to_string());
+        let forwarded_for = if forwarded_for.is_empty() {
+            self.arrival.peer_value.clone()
+        } else {
+            HeaderValue::try_from(format!("{forwarded_for}{peer}")).ok()
+        };
+        let client =
+            if self.client == peer { self.arrival.peer_value.clone() } else { address_value(self.client) };
         let port = match self.is_tls {
-            is_tls if is_tls == self.arrival.is_tls => self.arrival.port,
-            true => 443,
-            false => 80,
+            is_tls if is_tls == self.arrival.is_tls => self.arrival.port_value.clone(),
+            true => HeaderValue::from_static("443"),
+            false => HeaderValue::from_static("80"),
         };
         let fields = [
-            (const { HeaderName::from_static(X_FORWARDED_FOR) }, HeaderValue::try_from(forwarded_for)),
-            (const { HeaderName::from_static(X_REAL_IP) }, HeaderValue::try_from(self.client.to_string())),
+            (const { HeaderName::from_static(X_FORWARDED_FOR) }, forwarded_for),
+            (const { HeaderName::from_static(X_REAL_IP) }, client),
             (
                 const { HeaderName::from_static(X_FORWARDED_PROTO) },
-                Ok(HeaderValue::from_static(self.scheme())),
+                Some(HeaderValue::from_static(self.scheme())),
             ),
-            (const { HeaderName::from_static(X_FORWARDED_HOST) }, HeaderValue::from_str(self.host)),
-            (const { HeaderName::from_static(X_FORWARDED_PORT) }, Ok(HeaderValue::from(port))),
+            (const { HeaderName::from_static(X_FORWARDED_HOST) }, headers::host_value(header_map, self.host)),
+            (const { HeaderName::from_static(X_FORWARDED_PORT) }, Some(port)),
         ];
         for (name, value) in fields {
-            if let Ok(value) = value {
+            if let Some(value) = value {
                 header_map.entry(name).or_insert(value);
             }
         }
@@ -153,6 +168,10 @@ pub(crate) fn client(peer: IpAddr, header_map: &HeaderMap, settings: &GatewaySet
     client
 }
 
+fn address_value(address: IpAddr) -> Option<HeaderValue> {
+    HeaderValue::try_from(address.to_canonical().to_string()).ok()
+}
+
 /// Parses an IP address, to which some proxies append a port.
 fn address(text: &str) -> Option<IpAddr> {
     let with_port = || text.parse::<SocketAddr>().ok().map(|address| address.ip());
@@ -171,8 +190,8 @@ mod tests {
         }
         let settings = GatewaySettings { trusted: vec!["10.0.0.0/8".parse().expect("a block")], log: false };
         let port = if is_tls { 443 } else { 80 };
-        let arrival = ConnectionInfo { peer: peer.parse().expect("an address"), port, is_tls };
-        Origin::new(arrival, "a.test", &header_map, &settings).set_forwarding_headers(&mut header_map);
+        let arrival = ConnectionInfo::new(peer.parse().expect("an address"), port, is_tls);
+        Origin::new(&arrival, "a.test", &header_map, &settings).set_forwarding_headers(&mut header_map);
         header_map
     }
 

@@ -1,6 +1,7 @@
 //! Inspects the first bytes of a connection. A trusted proxy may start with a PROXY protocol header, version 1 or 2,
 //! which has the client's address.
 
+use crate::coalesce;
 use bytes::{Buf as _, BytesMut};
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -172,7 +173,7 @@ impl AsyncWrite for PeekedStream {
         cx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
+        coalesce::poll_send(&mut self.stream, cx, parts)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -3,7 +3,8 @@
 
 use crate::body::Body;
 use crate::connector::{Connector, Stream, UpstreamStream, UpstreamTarget};
-use crate::upstream_tls;
+use crate::meter::lock;
+use crate::{upstream_tls, workers};
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
@@ -11,7 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rswarm_routes::Protocol;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -22,7 +23,7 @@ const NON_RETRYABLE_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a connection relayed by the daemon is reused. Kept short, because a relayed connection closes when the
 /// daemon exits, and a new connection might be direct.
 const RELAYED_LIFETIME: Duration = Duration::from_secs(10);
-/// The maximum number of idle connections per target. A single HTTP/2 client may need 128 at once, repeatedly.
+/// The maximum number of idle connections per target and worker. One HTTP/2 client may need 128 at once, repeatedly.
 const IDLE_MAX: usize = 256;
 /// The interval between keepalive pings to HTTP/2 tasks.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -30,9 +31,16 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum number of headers in a response.
 const RESPONSE_HEADERS_MAX: usize = 500;
 
-/// All idle connections.
+/// The number of pool shards. Any further workers share them.
+const SHARDS: usize = 256;
+
+/// All idle connections. Each worker has its own, so that a request never waits for another thread.
+pub(crate) struct ConnectionPool([Arc<Shard>; SHARDS]);
+
+/// The idle connections of one worker, in a cache line of their own.
 #[derive(Default)]
-pub(crate) struct ConnectionPool(Mutex<BTreeMap<UpstreamTarget, Vec<(Instant, PooledConnection)>>>);
+#[repr(align(64))]
+struct Shard(Mutex<BTreeMap<UpstreamTarget, Vec<(Instant, PooledConnection)>>>);
 
 /// An open connection.
 struct PooledConnection {
@@ -52,7 +60,7 @@ enum RequestSender {
 pub(crate) struct Connection {
     upstream: UpstreamTarget,
     open: PooledConnection,
-    pool: Arc<ConnectionPool>,
+    pool: Arc<Shard>,
 }
 
 impl PooledConnection {
@@ -61,26 +69,31 @@ impl PooledConnection {
     }
 }
 
-impl ConnectionPool {
-    fn lock_connections(&self) -> MutexGuard<'_, BTreeMap<UpstreamTarget, Vec<(Instant, PooledConnection)>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+impl Default for ConnectionPool {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| Arc::default()))
     }
+}
 
+impl ConnectionPool {
     /// Returns an idle connection, or opens a new connection.
     pub(crate) async fn connect(
-        self: &Arc<Self>,
+        &self,
         connector: &Connector,
         upstream: UpstreamTarget,
         is_retryable: bool,
         time_limit: Duration,
     ) -> io::Result<Connection> {
-        let open =
-            match self.take(upstream, if is_retryable { IDLE_TIMEOUT } else { NON_RETRYABLE_IDLE_TIMEOUT }) {
-                Some(open) => open,
-                None => open(connector, upstream, time_limit).await?,
-            };
+        let shard = &self.0[workers::current_index() % SHARDS];
+        let open = match shard
+            .take(upstream, if is_retryable { IDLE_TIMEOUT } else { NON_RETRYABLE_IDLE_TIMEOUT })
+        {
+            Some(open) => open,
+            // Boxed, because the state of a handshake would multiply the size of every request's future.
+            None => Box::pin(open(connector, upstream, time_limit)).await?,
+        };
         if let RequestSender::Http2(shared) = &open.sender {
-            self.put(
+            shard.put(
                 upstream,
                 PooledConnection {
                     sender: RequestSender::Http2(shared.clone()),
@@ -88,11 +101,18 @@ impl ConnectionPool {
                 },
             );
         }
-        Ok(Connection { upstream, open, pool: self.clone() })
+        Ok(Connection { upstream, open, pool: shard.clone() })
     }
 
+    /// Closes expired connections, and connections to targets for which `is_active` returns `false`.
+    pub(crate) fn sweep(&self, is_active: impl Fn(&UpstreamTarget) -> bool) {
+        self.0.iter().for_each(|shard| shard.sweep(&is_active));
+    }
+}
+
+impl Shard {
     fn take(&self, upstream: UpstreamTarget, age_max: Duration) -> Option<PooledConnection> {
-        let mut all = self.lock_connections();
+        let mut all = lock(&self.0);
         let idle = all.get_mut(&upstream)?;
         // The most recently used connection is last.
         while let Some((since, open)) = idle.pop() {
@@ -116,7 +136,7 @@ impl ConnectionPool {
     }
 
     fn put(&self, upstream: UpstreamTarget, open: PooledConnection) {
-        let mut all = self.lock_connections();
+        let mut all = lock(&self.0);
         let idle = all.entry(upstream).or_default();
         idle.push((Instant::now(), open));
         if idle.len() > IDLE_MAX {
@@ -124,9 +144,8 @@ impl ConnectionPool {
         }
     }
 
-    /// Closes expired connections, and connections to targets for which `is_active` returns `false`.
-    pub(crate) fn sweep(&self, is_active: impl Fn(&UpstreamTarget) -> bool) {
-        self.lock_connections().retain(|upstream, idle| {
+    fn sweep(&self, is_active: impl Fn(&UpstreamTarget) -> bool) {
+        lock(&self.0).retain(|upstream, idle| {
             idle.retain(|(since, open)| match &open.sender {
                 _ if open.is_expired() => false,
                 RequestSender::Http1(sender) => !sender.is_closed() && since.elapsed() < IDLE_TIMEOUT,
@@ -181,13 +200,15 @@ impl Connection {
     /// Sends a request, and returns when the response headers arrive. The error contains the request if it is unsent.
     pub(crate) async fn send(
         self,
-        request: Request<Body>,
+        request: Box<Request<Body>>,
     ) -> Result<Response<Incoming>, Box<TrySendError<Request<Body>>>> {
         let Self { upstream, open: PooledConnection { sender, reusable_until: until }, pool: idle } = self;
         match sender {
-            RequestSender::Http2(mut sender) => sender.try_send_request(request).await.map_err(Box::new),
+            RequestSender::Http2(mut sender) => {
+                Box::pin(sender.try_send_request(*request)).await.map_err(Box::new)
+            }
             RequestSender::Http1(mut sender) => {
-                let response = sender.try_send_request(request).await.map_err(Box::new)?;
+                let response = sender.try_send_request(*request).await.map_err(Box::new)?;
                 // The connection is reusable once the response has been read, which may already be true.
                 if sender.is_ready() {
                     idle.put(

@@ -171,15 +171,19 @@ impl ConnectionActivity {
     /// Waits until the client times out. Must be polled after the connection, in the same task, since nothing else
     /// wakes it when the state changes.
     pub(crate) async fn wait_for_timeout(&self) {
-        let mut sleep = pin!(sleep_until(Instant::now()));
+        let mut sleep = pin!(sleep_until(Instant::now() + self.timeouts.idle_timeout));
         poll_fn(|cx| {
             loop {
                 let Some(deadline) = self.deadline() else { return Poll::Pending };
-                if deadline <= Instant::now() {
+                // Each request postpones the deadline. The timer catches up when it fires, not on every request.
+                if deadline < sleep.deadline() {
+                    sleep.as_mut().reset(deadline);
+                }
+                ready!(sleep.as_mut().poll(cx));
+                if deadline <= sleep.deadline() {
                     return Poll::Ready(());
                 }
                 sleep.as_mut().reset(deadline);
-                ready!(sleep.as_mut().poll(cx));
             }
         })
         .await;

@@ -6,7 +6,7 @@ use super::load::HOST;
 use anyhow::{Context, Result, anyhow, bail};
 use rswarm_chaos::process::{TICKS_PER_SECOND, usage};
 use rswarm_gateway::table::{Certificate, Service, Table, Task};
-use rswarm_gateway::{ClientTimeouts, Connector, Gateway};
+use rswarm_gateway::{ClientTimeouts, Connector, Gateway, Workers};
 use rswarm_routes::{Route, Rule};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -286,7 +286,7 @@ pub fn dispatch() -> Option<ExitCode> {
 
 fn serve(config: &Path) -> Result<()> {
     let GatewayConfig { ports, table } = serde_json::from_slice(&fs::read(config)?)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(run_gateway(ports, table))
 }
 
@@ -295,11 +295,12 @@ async fn run_gateway(ports: Ports, table: Table) -> Result<()> {
     let gateway = Gateway::new(Connector::Direct, ClientTimeouts::default());
     gateway.apply(&table);
     let never = CancellationToken::new();
-    let plain = tokio::net::TcpListener::bind(ports.plain).await?;
-    let tls = tokio::net::TcpListener::bind(ports.tls).await?;
+    let workers = Workers::start(std::thread::available_parallelism()?)?;
+    let plain = tokio::net::TcpListener::bind(ports.plain).await?.into_std()?;
+    let tls = tokio::net::TcpListener::bind(ports.tls).await?.into_std()?;
     tokio::try_join!(
-        gateway.clone().serve(plain, false, never.clone()),
-        gateway.clone().serve(tls, true, never.clone())
+        gateway.clone().serve_on(workers.clone(), plain, false, never.clone()),
+        gateway.clone().serve_on(workers.clone(), tls, true, never.clone())
     )?;
     bail!("the gateway stopped unexpectedly")
 }

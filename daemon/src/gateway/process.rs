@@ -7,7 +7,7 @@ use nix::sys::resource::{Resource, setrlimit};
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
 use rswarm_control::http::TLS_PORT;
 use rswarm_gateway::table::Table;
-use rswarm_gateway::{ClientTimeouts, Connector, DaemonClient, Gateway};
+use rswarm_gateway::{ClientTimeouts, Connector, DaemonClient, Gateway, Workers};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -21,7 +21,7 @@ use std::process::ExitCode;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -102,14 +102,16 @@ fn run(directory: &Path, group: &str) -> Result<()> {
         tracing::debug!("the gateway stays in the daemon's cgroup: {error:#}");
     }
     // This reads cgroup limits from files, so it must precede the chroot.
-    let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
+    let threads = std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN);
     drop_privileges().context("cannot drop privileges")?;
     let sockets = names.split('\n').map(str::to_owned).zip(sockets).collect();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
+    let workers = Workers::start(threads).context("cannot start the worker threads")?;
+    // Tables are applied on this thread, so that a large one delays no request.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if let Err(error) = sandbox::apply_seccomp(true) {
         tracing::warn!("the gateway runs without a seccomp filter: {error:#}");
     }
-    runtime.block_on(serve(sockets, [counts, load]))
+    runtime.block_on(serve(workers, sockets, [counts, load]))
 }
 
 /// The UID that gateways run as; `None` if they keep the daemon's.
@@ -163,6 +165,7 @@ fn drop_privileges() -> Result<()> {
 }
 
 async fn serve(
+    workers: Workers,
     sockets: Vec<(String, OwnedFd)>,
     [counts, load]: [std::os::unix::net::UnixListener; 2],
 ) -> Result<()> {
@@ -181,9 +184,7 @@ async fn serve(
         let port: u16 = name.parse().context("a socket has no port")?;
         let listener = std::net::TcpListener::from(socket);
         listeners.push((listener.local_addr()?, OwnedFd::from(listener.try_clone()?)));
-        listener.set_nonblocking(true)?;
-        let served =
-            gateway.clone().serve(TcpListener::from_std(listener)?, port == TLS_PORT, closing.clone());
+        let served = gateway.clone().serve_on(workers.clone(), listener, port == TLS_PORT, closing.clone());
         let (configured, closing) = (configured.clone(), closing.clone());
         tokio::spawn(async move {
             // Clients wait in the backlog until the first table, which brings the services and certificates.
@@ -261,7 +262,8 @@ mod tests {
         let [counts, load] = [counts::SOCKET, counts::LOAD_SOCKET]
             .map(|name| counts::listen(&directory.path().join(name)).expect("a socket"));
         let sockets = vec![("80".to_owned(), port.into()), (CONTROL_SOCKET.to_owned(), listener.into())];
-        let gateway = tokio::spawn(serve(sockets, [counts, load]));
+        let workers = Workers::start(NonZero::<usize>::MIN).expect("a thread");
+        let gateway = tokio::spawn(serve(workers, sockets, [counts, load]));
 
         let mut client = TcpStream::connect(address).await.expect("it listens");
         let request =

@@ -42,7 +42,7 @@ async fn start_listener(gateway: Arc<Gateway>, table: &Table, is_tls: bool) -> L
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let port = listener.local_addr().expect("it has an address");
     let closing = CancellationToken::new();
-    tokio::spawn(gateway.clone().serve(listener, is_tls, closing.clone()));
+    crate::serve_on_workers(&gateway, listener, is_tls, &closing);
     Listener { gateway, port, closing }
 }
 

@@ -75,8 +75,8 @@ impl Fixture {
         gateway.apply(&table);
         let closing = CancellationToken::new();
         let ((without, plain), (with, tls)) = (listen().await, listen().await);
-        tokio::spawn(gateway.clone().serve(without, false, closing.clone()));
-        tokio::spawn(gateway.clone().serve(with, true, closing.clone()));
+        crate::serve_on_workers(&gateway, without, false, &closing);
+        crate::serve_on_workers(&gateway, with, true, &closing);
         Self { plain, tls, certificate, roots, closing }
     }
 

@@ -21,8 +21,8 @@ const SOON: Duration = Duration::from_secs(20);
 /// A gateway for the hosts `a.test` and `b.test`, which share a certificate, and `c.test`, which has its own.
 pub struct Fixture {
     plain: SocketAddr,
-    tls: SocketAddr,
-    roots: RootCertStore,
+    pub tls: SocketAddr,
+    pub roots: RootCertStore,
     /// The headers of the requests that the task has received.
     pub heads: Shared<Vec<String>>,
     /// The lines of the access log.
@@ -96,7 +96,7 @@ impl Fixture {
         for is_tls in [false, true] {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             ports.push(listener.local_addr().expect("it has an address"));
-            tokio::spawn(gateway.clone().serve(listener, is_tls, closing.clone()));
+            crate::serve_on_workers(&gateway, listener, is_tls, &closing);
         }
         Self { plain: ports[0], tls: ports[1], roots, heads, log, closing }
     }

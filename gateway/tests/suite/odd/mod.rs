@@ -4,3 +4,4 @@ mod fixture;
 mod http1;
 mod http2;
 mod proxies;
+mod tls;
