@@ -30,8 +30,6 @@ const HTTP2_CONNECTIONS: usize = 2;
 const STREAMS: usize = 100;
 /// The number of clients that make a new connection for each request.
 const RECONNECTING_CLIENTS: usize = 16;
-/// The warm-up period, which is not measured.
-const WARM_UP: Duration = Duration::from_millis(500);
 /// How long one request may take.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The end of the response headers.
@@ -78,6 +76,7 @@ impl Clients {
         &self,
         load: Load,
         ports: Ports,
+        warm_up: Duration,
         duration: Duration,
         cpu_seconds: impl Fn() -> Result<f64>,
     ) -> Result<f64> {
@@ -91,7 +90,7 @@ impl Clients {
         for _ in 0..count {
             clients.spawn(self.clone().run_client(load, ports, progress.clone()));
         }
-        tokio::time::sleep(WARM_UP).await;
+        tokio::time::sleep(warm_up).await;
         let (completed, before) = (progress.completed.load(Ordering::Relaxed), cpu_seconds()?);
         tokio::time::sleep(duration).await;
         let completed = progress.completed.load(Ordering::Relaxed) - completed;
