@@ -4,6 +4,7 @@
 //! not queue behind requests from a thousand nodes.
 
 use crate::idle_memory;
+use rustix::process::{getpid, getpriority_process, setpriority_process};
 use std::io;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,15 +24,17 @@ static PORT_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
 
 fn start(name: &str, threads: usize) -> io::Result<Runtime> {
     let started = AtomicUsize::new(0);
+    // On Linux, each thread has its own value, and the process ID names the main thread.
+    let normal = getpriority_process(Some(getpid()))?;
     idle_memory::watch(&mut Builder::new_multi_thread())
         .worker_threads(threads)
         .thread_name(name)
         .on_thread_start(move || {
             // Later threads are blocking threads for disk I/O, applying entries and snapshots, which are not urgent.
-            if started.fetch_add(1, Ordering::Relaxed) < threads {
-                // Fails without the privilege, which is harmless.
-                let _ = rustix::process::nice(NICE);
-            }
+            // They would inherit the priority of the thread that starts them, and starve those that serve heartbeats.
+            let is_worker = started.fetch_add(1, Ordering::Relaxed) < threads;
+            // Fails without the privilege, which is harmless.
+            let _ = setpriority_process(None, if is_worker { normal + NICE } else { normal });
         })
         .enable_all()
         .build()
@@ -84,4 +87,16 @@ pub fn port_runtime() -> io::Result<&'static Handle> {
 fn handle(runtime: &'static io::Result<Runtime>) -> io::Result<&'static Handle> {
     let copied = |error: &io::Error| io::Error::new(error.kind(), error.to_string());
     runtime.as_ref().map(Runtime::handle).map_err(copied)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocking_threads_do_not_inherit_the_priority() {
+        let (runtime, priority) = (start("test", 1).unwrap(), || getpriority_process(None).unwrap());
+        let from_worker = runtime.spawn(async move { crate::background::spawn_blocking(priority).await });
+        assert_eq!(runtime.block_on(from_worker).unwrap().unwrap(), priority());
+    }
 }

@@ -152,10 +152,21 @@ impl Session {
             tokio::select! {
                 () = wake.wait() => {}
                 () = may_continue => {}
-                () = may_end => if let Some(message) = session_state.take_deferred_stops() && self.send(message).await.is_err() { return },
+                () = may_end => if self.send_deferred_stops(&mut session_state).await.is_err() { return },
                 changed = manager_list.changed() => if changed.is_err() { return },
             }
         }
+    }
+
+    /// Stops become due in all sessions at once, so they take turns like other updates.
+    async fn send_deferred_stops(&self, session_state: &mut SessionState) -> Result<(), ()> {
+        let slot = self.sender.reserve().await.map_err(drop)?;
+        let _permit = self.leadership.tables.acquire_prepare_permit().await;
+        if let Some(message) = session_state.take_deferred_stops() {
+            slot.send(Ok(Box::new(message)));
+            tokio::task::yield_now().await;
+        }
+        Ok(())
     }
 
     /// Sends the list of managers and the trusted root certificates, if they have changed.
