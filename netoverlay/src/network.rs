@@ -56,8 +56,11 @@ const TRANSPARENT_TABLE: u32 = 100;
 /// The default routing table.
 const MAIN_TABLE: u32 = 254;
 const TRANSPARENT_PRIORITY: u32 = 100;
-/// A gateway's connection is closed if its task's node is unresponsive for this long.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A connection to a task is closed if the task or its node is unresponsive for a minute.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(15))
+    .with_interval(Duration::from_secs(15))
+    .with_retries(3);
 
 /// The properties of an overlay network on a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -395,11 +398,7 @@ impl Network {
             socket.set_ip_transparent_v4(true)?;
             // Long enough to survive a daemon restart. `TCP_USER_TIMEOUT` would also abort an upload that a task reads
             // slowly, so unacknowledged data is bounded by `tcp_retries2` instead.
-            let probes = TcpKeepalive::new()
-                .with_time(KEEPALIVE_TIMEOUT / 4)
-                .with_interval(KEEPALIVE_TIMEOUT / 4)
-                .with_retries(3);
-            socket.set_tcp_keepalive(&probes)?;
+            socket.set_tcp_keepalive(&KEEPALIVE)?;
             // Makes the whole ephemeral port range available for each task.
             setsockopt(&socket, IpBindAddressNoPort, &true)?;
             socket.bind(&SocketAddrV4::new(own, 0).into())?;

@@ -41,10 +41,19 @@ pub(super) async fn relay(one: &mut TcpStream, other: &mut TcpStream) -> io::Res
     tokio::try_join!(forward(from_one, to_other), forward(from_other, to_one)).map(drop)
 }
 
+/// A relay enables this until it has written a stream's end. Otherwise the kernel would close the socket normally if
+/// the daemon exits, and the receiver would take a truncated stream for a complete one.
+pub(super) fn set_reset_on_close(stream: &TcpStream, enabled: bool) {
+    // Fails only on a closed socket.
+    let _ = socket2::SockRef::from(stream).set_linger(enabled.then_some(Duration::ZERO));
+}
+
 async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+    set_reset_on_close(to.as_ref(), true);
     loop {
         let (length, unsent) = poll_fn(|context| poll_copy(context, &mut from, &to)).await?;
         if length == 0 {
+            set_reset_on_close(to.as_ref(), false);
             return to.shutdown().await;
         }
         to.write_all(&unsent).await?;
@@ -157,6 +166,17 @@ mod tests {
             send_and_close(&mut client, &mut server, &data).await;
             send_and_close(&mut server, &mut client, &data).await;
             relay.await.unwrap().unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn an_interrupted_relay_resets_both_sides() {
+        let (mut client, mut server, relay) = connect().await;
+        client.write_u8(1).await.unwrap();
+        server.read_u8().await.unwrap();
+        relay.abort();
+        for mut side in [client, server] {
+            assert_eq!(side.read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
         }
     }
 

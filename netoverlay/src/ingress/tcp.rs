@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     CONNECT_TIMEOUT, CONNECTIONS_MAX, Ingress,
+    relay::{relay, set_reset_on_close},
     stream_header::{CONNECTED, NOT_PUBLISHED, Request},
 };
 use crate::{
@@ -421,7 +422,7 @@ impl Upstream {
             Self::Local(task) => task,
         };
         let _ = task.set_nodelay(true);
-        if super::relay::relay(&mut client, &mut task).await.is_err() {
+        if relay(&mut client, &mut task).await.is_err() {
             reset(&client);
             reset(&task);
         }
@@ -430,8 +431,12 @@ impl Upstream {
 
 /// Relays bytes in both directions until both sides close; a reset on one side resets the other.
 pub(super) async fn join(mut tcp: TcpStream, stream: Stream) {
-    let (read, write) = tcp.split();
-    if tokio::try_join!(upload(read, stream.sender), download(stream.receiver, write)).is_err() {
+    set_reset_on_close(&tcp, true);
+    let (read, mut write) = tcp.split();
+    let receive = async move {
+        download(stream.receiver, &mut write).await.map(|()| set_reset_on_close(write.as_ref(), false))
+    };
+    if tokio::try_join!(upload(read, stream.sender), receive).is_err() {
         reset(&tcp);
     }
 }
@@ -463,6 +468,5 @@ pub(super) async fn download(
 
 /// Makes the next close send a reset, so that the other side learns that the connection was aborted.
 pub(super) fn reset(stream: &TcpStream) {
-    // Fails only on a closed socket.
-    let _ = socket2::SockRef::from(stream).set_linger(Some(Duration::ZERO));
+    set_reset_on_close(stream, true);
 }

@@ -44,5 +44,7 @@ fn transparent_socket() -> io::Result<Socket> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))?;
     socket.set_ip_transparent_v4(true)?;
     socket.set_reuse_address(true)?;
+    // A container that is removed with unsent data sends neither FIN nor RST.
+    socket.set_tcp_keepalive(&super::KEEPALIVE)?;
     Ok(socket)
 }
