@@ -6,22 +6,14 @@
 use std::{
     io,
     net::{IpAddr, Ipv6Addr, SocketAddr},
-    time::Duration,
 };
 
-use socket2::{Domain, Socket, TcpKeepalive, Type};
+use socket2::{Domain, Socket, Type};
 
 use crate::table::{Protocol, PublishedPort};
 
 /// The kernel's default for `net.core.somaxconn`, to which it limits the backlog.
 const BACKLOG: i32 = 4096;
-
-/// TCP keepalive for client connections. The task's own probes end at the daemon, so the daemon must detect a vanished
-/// client. These settings detect it within two minutes, and keep NAT mappings alive.
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
-    .with_time(Duration::from_secs(60))
-    .with_interval(Duration::from_secs(15))
-    .with_retries(4);
 
 /// The addresses to bind for `listen`: the IPv4 wildcard stands for both families.
 pub(super) fn bind_addresses(listen: IpAddr) -> impl Iterator<Item = IpAddr> {
@@ -42,9 +34,6 @@ pub(super) fn open(
         socket => socket?,
     };
     if port.protocol == Protocol::Tcp {
-        // Accepted connections inherit these options.
-        socket.set_tcp_nodelay(true)?;
-        socket.set_tcp_keepalive(&KEEPALIVE)?;
         // Also raises the backlog of an inherited socket.
         socket.listen(BACKLOG)?;
     }

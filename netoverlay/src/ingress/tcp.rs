@@ -47,6 +47,13 @@ const TABLE_SKEW_DELAY: Duration = Duration::from_millis(20);
 /// The maximum number of failovers to another task for one client.
 const FAILOVERS_MAX: usize = 8;
 
+/// TCP keepalive for client connections. The task's own probes end at the daemon, so the daemon must detect a vanished
+/// client. These settings detect it within two minutes, and keep NAT mappings alive.
+const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
+    .with_time(Duration::from_secs(60))
+    .with_interval(Duration::from_secs(15))
+    .with_retries(4);
+
 /// The reason why a task on another node was not reached.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unreachable {
@@ -152,6 +159,8 @@ impl Ingress {
     }
 
     async fn serve_client(&self, client: TcpStream, from: SocketAddr, port: Binding) {
+        let _ = client.set_nodelay(true);
+        let _ = socket2::SockRef::from(&client).set_tcp_keepalive(&KEEPALIVE);
         let Ok(to) = client.local_addr() else { return reset(&client) };
         let call = ClientAddresses { from, to };
         let mut excluded = Excluded::default();
