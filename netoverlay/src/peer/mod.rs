@@ -39,8 +39,9 @@ use crate::{
     table::{NetworkId, NodeId},
 };
 
-/// The maximum number of streams from peers that are queued for [`IncomingStreams`].
-const BACKLOG: usize = 256;
+/// The maximum number of streams from peers that are queued for [`IncomingStreams`]: as many as one peer can open
+/// at once.
+const BACKLOG: usize = 4096;
 
 /// The retry interval for an unacknowledged barrier.
 const BARRIER_RETRY_INTERVAL: Duration = Duration::from_millis(200);

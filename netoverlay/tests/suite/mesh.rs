@@ -346,6 +346,22 @@ async fn a_stream_dropped_early_is_reset() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_of_streams_waits_to_be_accepted() {
+    let ca = TestCa::new();
+    let (mut a, mut b) = (start(&ca, "a"), start(&ca, "b"));
+    introduce(&[&a, &b]);
+    wait_for(&mut a, Event::Connected(b.id.clone())).await;
+    wait_for(&mut b, Event::Connected(a.id.clone())).await;
+    let mut streams = Vec::new();
+    for _ in 0..1000 {
+        let mut stream = a.mesh.open(b.id.clone()).await.unwrap();
+        stream.sender.send(Bytes::from_static(b"hello")).await.unwrap();
+        streams.push(stream);
+    }
+    eventually("all streams are queued", async || b.accept.len() == streams.len()).await;
+}
+
 /// A network path between two nodes that can be cut. `near` dials it, `far` is behind it.
 struct Wire {
     address: SocketAddr,
