@@ -83,7 +83,7 @@ pub use volume::VolumeAction;
 
 pub use set::{
     Done, ObjectOutcome, OwnedObjects, check_older_client, field_names, find_release, limit_created_paths,
-    object_outcomes, objects_by_owner, set_warnings,
+    object_outcomes, objects_by_owner, rollback_warnings, set_warnings,
 };
 
 use crate::ids::{NodeId, PayloadId, RaftId};

@@ -1,7 +1,7 @@
 //! The warnings that would come with the response to a request.
 
 use super::simulation::Simulation;
-use crate::admission::{DeclaredSet, Request, admit, set_warnings};
+use crate::admission::{Request, admit, find_release, rollback_warnings, set_warnings};
 use crate::model::{Availability, Task};
 use crate::orchestrator::is_held_by_budget;
 use crate::service_warnings;
@@ -26,14 +26,10 @@ pub fn request_warnings(state: &State, request: &Request, now: Timestamp) -> Vec
         requested.cron_jobs().filter(|job| state.cron_job(&job.name).is_none_or(|it| it.job != job.job));
     let of_jobs =
         changed_jobs.flat_map(|job| crate::namespaces::warnings(&requested, &job.placeholder_service()));
-    let declared = set(request).into_iter().flat_map(|set| &set.services);
-    set(request)
-        .map(|set| set_warnings(&requested, set))
+    stack_warnings(state, &requested, request)
         .into_iter()
-        .flatten()
         .chain(of_services)
         .chain(of_jobs)
-        .chain(declared.flat_map(|it| switch_warnings(state, &it.spec)))
         .chain(drain_warnings(state, &requested, now))
         .collect()
 }
@@ -66,12 +62,20 @@ fn drain_warnings(before: &State, requested: &State, now: Timestamp) -> Vec<Stri
         .collect()
 }
 
-fn set(request: &Request) -> Option<&DeclaredSet> {
-    match request {
-        Request::By { request, .. } | Request::WithData { request, .. } => set(request),
-        Request::ApplySet(set) => Some(set),
-        _ => None,
-    }
+fn stack_warnings(before: &State, requested: &State, request: &Request) -> Vec<String> {
+    let (set, mut warnings) = match request {
+        Request::By { request, .. } | Request::WithData { request, .. } => {
+            return stack_warnings(before, requested, request);
+        }
+        Request::ApplySet(set) => (set, set_warnings(requested, set)),
+        Request::RollbackSet { owner, to } => {
+            let Ok(release) = find_release(before, owner, *to) else { return Vec::new() };
+            (&release.set, rollback_warnings(before, requested, &release.set))
+        }
+        _ => return Vec::new(),
+    };
+    warnings.extend(set.services.iter().flat_map(|it| switch_warnings(before, &it.spec)));
+    warnings
 }
 
 #[cfg(test)]

@@ -291,6 +291,9 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
     assert_eq!(current(&shop), Some(rotated));
     shop.deploy(with(3, edited));
     assert_eq!(current(&shop), Some(edited));
+    let (state, rollback) = (&shop.world.state, Request::RollbackSet { owner: "shop".into(), to: Some(2) });
+    let warnings = rswarm_control::dry_run::request_warnings(state, &rollback, state.cluster_time());
+    assert!(warnings.concat().contains("secret key returns to the value"), "{warnings:?}");
 
     shop.world.submit(&rotation).expect("it exists");
     shop.world

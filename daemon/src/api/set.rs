@@ -8,7 +8,7 @@ use prost::Message;
 use rswarm_control::access::Action;
 use rswarm_control::admission::{
     DeclaredSet, OwnedObjects, Request as AdmissionRequest, check_older_client, find_release,
-    object_outcomes, objects_by_owner, set_warnings,
+    object_outcomes, objects_by_owner, rollback_warnings, set_warnings,
 };
 use rswarm_control::model::{ContentKind, CronJob, DeclaredService, Release, namespace_of, qualify};
 use rswarm_control::rollout::RequestCommit;
@@ -79,7 +79,7 @@ impl Control {
         let after = self.unrestricted_state()?;
         self.follow_stack_change(&before, &former.set.owner).await?;
         let mut response = apply_set_response(&before, &after, commit, &former.set);
-        response.warnings.extend(set_warnings(&after, &former.set));
+        response.warnings.extend(rollback_warnings(&before, &after, &former.set));
         Ok(pb::ApplySetResponse { repeated, ..response })
     }
 

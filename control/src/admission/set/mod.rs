@@ -28,7 +28,7 @@ pub use owned::{OwnedObjects, objects_by_owner};
 pub use release::find_release;
 pub use result::{Done, ObjectOutcome, object_outcomes};
 pub use scheduled::check_older_client;
-pub use warnings::set_warnings;
+pub use warnings::{rollback_warnings, set_warnings};
 
 use super::{AdmissionResult, DataPolicy, Rejection, RequestResult, manifests, validate};
 use crate::ids::ServiceId;

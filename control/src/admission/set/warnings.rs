@@ -1,8 +1,28 @@
 //! Warnings about a set as a whole.
 
 use super::{Done, OwnedObjects};
-use crate::model::DeclaredSet;
+use crate::model::{ContentKind, DeclaredSet};
 use crate::state::State;
+
+/// The [`set_warnings`] of a rollback to `set`, and the secrets that it resets. A release records the value from the
+/// project's files, even if it ran with one that was rotated by hand.
+pub fn rollback_warnings(before: &State, after: &State, set: &DeclaredSet) -> Vec<String> {
+    let mut warnings = set_warnings(after, set);
+    for secret in set.contents.iter().filter(|it| it.kind == ContentKind::Secret) {
+        let has_declared_data = |state: &State| {
+            let content = state.content_by_name(secret.kind, &secret.name);
+            content.is_some_and(|it| state.has_same_data(it.current_version().1.payload, secret.payload))
+        };
+        if has_declared_data(after) && !has_declared_data(before) {
+            warnings.push(format!(
+                "secret {} returns to the value from that release's files; if you had replaced that value with \
+                `rswarm secret update`, update it again",
+                secret.name
+            ));
+        }
+    }
+    warnings
+}
 
 /// Warnings about differences from the project's files that remain after the set has been applied.
 pub fn set_warnings(state: &State, set: &DeclaredSet) -> Vec<String> {
