@@ -243,6 +243,9 @@ fn container(container: &mut ContainerSpec) {
     }
     container.image_digest.take_if(|digest| digest.is_empty());
     container.env.iter_mut().for_each(|variable| variable.name = word(&variable.name));
+    // Admission rejects two mounts with the same target.
+    let mut targets = std::collections::BTreeSet::new();
+    container.mounts.retain(|mount| targets.insert(mount.target().to_owned()));
     // Mounts of one source have one scope.
     let declared = container.mounts.first().map(Mount::scope).filter(|scope| *scope != VolumeScope::Single);
     for mount in &mut container.mounts {
