@@ -167,6 +167,8 @@ declare! {
         pub adopted: BTreeMap<String, u64> [level 7],
         /// The adopted secrets and configs as they were before.
         pub adopted_contents: Vec<ContentSpec> [level 7],
+        /// The manual updates of secrets and configs that this release overwrote or pruned.
+        pub overwritten_contents: Vec<ContentSpec> [level 7],
     }
 }
 
@@ -178,7 +180,8 @@ impl Release {
     pub fn payload_ids(&self) -> impl Iterator<Item = PayloadId> {
         let of_services = self.set.services.iter().flat_map(|service| service.spec.task.payload_ids());
         let of_manifests = self.manifests.iter().flat_map(|it| it.values.values().copied());
-        let contents = self.set.contents.iter().chain(&self.adopted_contents);
+        let contents =
+            self.set.contents.iter().chain(&self.adopted_contents).chain(&self.overwritten_contents);
         of_services.chain(of_manifests).chain(contents.map(|content| content.payload))
     }
 }

@@ -293,7 +293,12 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
     assert_eq!(current(&shop), Some(edited));
     let (state, rollback) = (&shop.world.state, Request::RollbackSet { owner: "shop".into(), to: Some(2) });
     let warnings = rswarm_control::dry_run::request_warnings(state, &rollback, state.cluster_time());
-    assert!(warnings.concat().contains("secret key returns to the value"), "{warnings:?}");
+    assert!(warnings.concat().contains("secret key keeps the value"), "{warnings:?}");
+    shop.world.submit(&rollback).expect("it is in the history");
+    assert_eq!(current(&shop), Some(rotated), "release 2 ran with it");
+    shop.deploy(with(2, leaked));
+    assert_eq!(current(&shop), Some(rotated));
+    shop.deploy(with(3, edited));
 
     shop.world.submit(&rotation).expect("it exists");
     shop.world
@@ -306,7 +311,17 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
     // The Compose file is updated to match.
     shop.deploy(with(4, rotated));
     shop.world
-        .submit(&Request::RollbackSet { owner: "shop".into(), to: Some(1) })
+        .submit(&Request::RollbackSet { owner: "shop".into(), to: Some(3) })
+        .expect("it is in the history");
+    assert_eq!(current(&shop), Some(rotated));
+
+    // A release prunes it after a rotation.
+    shop.deploy(with(5, edited));
+    shop.world.submit(&rotation).expect("it exists");
+    shop.deploy(DeclaredSet { prune: true, ..project(6, "done", "app") });
+    assert_eq!(current(&shop), None);
+    shop.world
+        .submit(&Request::RollbackSet { owner: "shop".into(), to: None })
         .expect("it is in the history");
     assert_eq!(current(&shop), Some(rotated));
 }

@@ -13,6 +13,7 @@ mod gate;
 mod owned;
 mod release;
 mod result;
+mod rotation;
 mod scheduled;
 mod source;
 mod step;

@@ -1,11 +1,9 @@
 //! Releases: each apply set that changes something is recorded, so that the cluster can roll back to it.
 
 use super::super::Rejection;
-use super::{DeclaredSet, Done, OwnedObjects, object_outcomes};
+use super::{DeclaredSet, Done, OwnedObjects, object_outcomes, rotation};
 use crate::ids::{ContentId, PayloadId};
-use crate::model::{
-    ContentKind, ContentSpec, DeclaredService, Release, ReleaseOutcome, ServiceSpec, same_namespace,
-};
+use crate::model::{ContentKind, DeclaredService, Release, ReleaseOutcome, ServiceSpec, same_namespace};
 use crate::state::State;
 use crate::time::Timestamp;
 use crate::{hidden, level};
@@ -74,6 +72,10 @@ pub(super) fn record(
         add_omitted_objects(&mut set, &last.set, after);
         replace_failed(&mut set.services[named..], before, last);
     }
+    if let Some(former) = rollback_to.and_then(|to| find_release(before, &set.owner, Some(to)).ok()) {
+        set.contents = rotation::recorded_contents(before, former, set.contents);
+    }
+    let overwritten = rotation::overwritten_contents(before, after, &set);
     let unnamed = set.services[named..].iter().map(|service| service.spec.name.clone()).collect();
     let contents: BTreeSet<(ContentKind, String)> =
         set.contents.iter().map(|content| (content.kind, content.name.clone())).collect();
@@ -85,9 +87,9 @@ pub(super) fn record(
         }
     }
     let number = last.map_or(0, |last| last.number) + 1;
-    let (outcome, changes, unnamed, (adopted, adopted_contents)) =
+    let (outcome, changes, unnamed, (adopted, adopted_contents), overwritten_contents) =
         match before.feature_level() >= level::ROLLOUTS {
-            true => (Some(ReleaseOutcome::InProgress), changes, unnamed, adoption),
+            true => (Some(ReleaseOutcome::InProgress), changes, unnamed, adoption, overwritten),
             false => Default::default(),
         };
     let (author, reason) = (String::new(), String::new());
@@ -105,6 +107,7 @@ pub(super) fn record(
         manifests: Vec::new(),
         adopted,
         adopted_contents,
+        overwritten_contents,
     }
 }
 
@@ -181,32 +184,10 @@ pub(super) fn for_rollback(state: &State, former: &Release) -> DeclaredSet {
     set.services.retain(|service| !keep.contains(&service.spec.name));
     set.autoscale.retain(|name, _| !keep.contains(name));
     set.cron_jobs.retain(|name, _| !keep.contains(name));
-    let since = &releases[releases.partition_point(|release| release.number < former.number)..];
     for content in &mut set.contents {
-        let since = super::versions::without_rejected(state, since, content);
-        // Repeating the last release's value is a no-op, which preserves the manual update.
-        content.payload = rotated_payload(state, since, content).unwrap_or(content.payload);
+        content.payload = rotation::rollback_payload(state, former, content);
     }
     DeclaredSet { keep, ..set }
-}
-
-/// The payload of a secret or config in the last of `releases` that has it, if it was updated manually after the first release.
-fn rotated_payload(state: &State, releases: &[&Arc<Release>], content: &ContentSpec) -> Option<PayloadId> {
-    let ContentSpec { kind, name, .. } = content;
-    let of = |release: &Release| {
-        release.set.contents.iter().find(|it| (it.kind, &it.name) == (*kind, name)).map(|it| it.payload)
-    };
-    let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
-    let (deployed, current) = (
-        releases.iter().rev().find_map(|it| of(it))?,
-        state.content_by_name(*kind, name)?.current_version().1.payload,
-    );
-    // If the project file was edited to match a manual update, the next release has a new value but records no change.
-    let has_caught_up = releases.windows(2).any(|pair| {
-        let differs = of(pair[0]).zip(of(pair[1])).is_some_and(|(old, new)| bytes(old) != bytes(new));
-        differs && pair[1].outcome.is_some() && !pair[1].changes.contains_key(&format!("{kind} {name}"))
-    });
-    (has_caught_up || bytes(deployed) != bytes(current)).then_some(deployed)
 }
 
 /// Pins the service's secrets and configs to their current versions. Those in `declared` are not pinned, because a

@@ -1,0 +1,77 @@
+//! Keeps rollbacks from undoing `secret update` and `config update`.
+//!
+//! A release's set holds the values from the project's files, so that the next deployment can tell whether a file has
+//! changed. A manual update is either still current, or was saved by the release that overwrote it.
+
+use super::versions::without_rejected;
+use crate::ids::PayloadId;
+use crate::model::{ContentSpec, DeclaredSet, Release};
+use crate::state::State;
+
+/// The manual updates that are lost when `set` changes the state from `before` to `after`.
+pub(super) fn overwritten_contents(before: &State, after: &State, set: &DeclaredSet) -> Vec<ContentSpec> {
+    let releases = before.releases_of(&set.owner);
+    let contents = releases.last().into_iter().flat_map(|last| &last.set.contents);
+    let overwritten = contents.filter_map(|content| {
+        let deployed =
+            payload_in(&without_rejected(before, &releases, content).last()?.set.contents, content)?;
+        let payload = current_payload(before, content).filter(|it| !before.has_same_data(*it, deployed))?;
+        let is_kept =
+            payload_in(&set.contents, content).and(current_payload(after, content)) == Some(payload);
+        (!is_kept).then(|| ContentSpec { payload, ..content.clone() })
+    });
+    overwritten.collect()
+}
+
+/// The payload that a rollback to `former` applies to one of that release's secrets or configs.
+pub(super) fn rollback_payload(state: &State, former: &Release, content: &ContentSpec) -> PayloadId {
+    payload_to_repeat(state, former, content)
+        .or_else(|| overwritten_payload(state, former, content))
+        .unwrap_or(content.payload)
+}
+
+/// The secrets and configs that a rollback to `former` records. A manual update that it restores must remain one, or
+/// the next deployment of the unchanged file would undo it.
+pub(super) fn recorded_contents(
+    state: &State,
+    former: &Release,
+    mut applied: Vec<ContentSpec>,
+) -> Vec<ContentSpec> {
+    for content in applied.iter_mut().filter(|it| payload_to_repeat(state, former, it).is_none()) {
+        content.payload = payload_in(&former.set.contents, content).unwrap_or(content.payload);
+    }
+    applied
+}
+
+/// The manual update that was in effect when the value of `former` was first changed or pruned.
+fn overwritten_payload(state: &State, former: &Release, content: &ContentSpec) -> Option<PayloadId> {
+    let releases = state.releases_of(&former.set.owner);
+    let first_change = releases.iter().filter(|it| it.number > former.number).find(|it| {
+        payload_in(&it.set.contents, content).is_none_or(|it| !state.has_same_data(it, content.payload))
+    })?;
+    payload_in(&first_change.overwritten_contents, content)
+}
+
+/// The latest release's payload, if a manual update since `former` is current. Repeating it preserves the update.
+fn payload_to_repeat(state: &State, former: &Release, content: &ContentSpec) -> Option<PayloadId> {
+    let releases = state.releases_of(&former.set.owner);
+    let since = &releases[releases.partition_point(|release| release.number < former.number)..];
+    let since = without_rejected(state, since, content);
+    let of = |release: &Release| payload_in(&release.set.contents, content);
+    let (deployed, current) = (since.iter().rev().find_map(|it| of(it))?, current_payload(state, content)?);
+    // If the project file was edited to match a manual update, the next release has a new value but records no change.
+    let object = format!("{} {}", content.kind, content.name);
+    let has_caught_up = since.windows(2).any(|pair| {
+        let differs = of(pair[0]).zip(of(pair[1])).is_some_and(|(old, new)| !state.has_same_data(old, new));
+        differs && pair[1].outcome.is_some() && !pair[1].changes.contains_key(&object)
+    });
+    (has_caught_up || !state.has_same_data(deployed, current)).then_some(deployed)
+}
+
+fn payload_in(contents: &[ContentSpec], wanted: &ContentSpec) -> Option<PayloadId> {
+    contents.iter().find(|it| (it.kind, &it.name) == (wanted.kind, &wanted.name)).map(|it| it.payload)
+}
+
+fn current_payload(state: &State, content: &ContentSpec) -> Option<PayloadId> {
+    Some(state.content_by_name(content.kind, &content.name)?.current_version().1.payload)
+}
