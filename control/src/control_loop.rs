@@ -4,6 +4,7 @@ use crate::liveness::{self, Heartbeats};
 use crate::model::{Role, Service};
 use crate::orchestrator::{PassBudget, SLOTS_PER_PASS_MAX, SlotCache};
 use crate::plan::{Caches, Plan, PlanBuilder, RecordedWait};
+use crate::scheduler::CapacityCache;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 use crate::unchanged::UnchangedServices;
@@ -80,6 +81,7 @@ impl ControlLoop {
         self.caches
             .get_or_default::<SlotCache>()
             .retain_services(|service| !state.task_map(service).is_empty());
+        self.caches.get_or_default::<CapacityCache>().release_removed_tasks(state);
         builder.finish()
     }
 

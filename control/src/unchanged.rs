@@ -62,7 +62,11 @@ impl UnchangedServices {
                 self.services.remove(service);
             }
         }
-        self.services.retain(|_, seen| seen.wake_at.is_none_or(|wake_at| wake_at > now));
+        self.services.retain(|service, seen| {
+            // A removed service is cached again while its tasks stop.
+            let exists = seen.service.is_some() || state.tasks_of(*service).next().is_some();
+            exists && seen.wake_at.is_none_or(|wake_at| wake_at > now)
+        });
         self.now = now;
         self.cluster = state.cluster().cloned();
         self.nodes = state.node_map().clone();
@@ -132,6 +136,20 @@ mod tests {
         testbed.submit(&Request::RemoveService { service: "web".into() }).expect("it is there");
         while !testbed.tick().changes.is_empty() {}
         assert!(service.upgrade().is_none());
+    }
+
+    #[test]
+    fn the_tasks_of_a_removed_service_are_freed() {
+        let mut testbed = Testbed::new();
+        testbed.node("n1", 1_000);
+        let web = testbed.service(spec("web", 2));
+        testbed.settle();
+        let task_spec = Arc::downgrade(&testbed.tasks(web)[0].spec);
+        testbed.submit(&Request::RemoveService { service: "web".into() }).expect("it is there");
+        while !testbed.tick().changes.is_empty() {}
+        testbed.tasks(web).iter().for_each(|task| testbed.report(task.id, Observed::Shutdown));
+        while !testbed.tick().changes.is_empty() {}
+        assert!(task_spec.upgrade().is_none());
     }
 
     #[test]

@@ -24,6 +24,13 @@ pub(crate) struct CapacityCache {
 }
 
 impl CapacityCache {
+    /// Frees the cached tasks once a quarter of them are gone. Otherwise they would stay until a task is scheduled.
+    pub(crate) fn release_removed_tasks(&mut self, state: &State) {
+        if state.all_tasks().len() * 4 < self.tasks.len() * 3 {
+            *self = Self::default();
+        }
+    }
+
     /// The nodes with their free capacity, sorted by id.
     pub(super) fn node_capacities(&mut self, state: &State, now: Timestamp) -> Vec<NodeCapacity> {
         let ports = all_host_ports(state);

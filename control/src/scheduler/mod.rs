@@ -23,6 +23,7 @@ use crate::plan::ReachableNodes;
 use crate::state::{Change, State};
 use crate::time::Timestamp;
 pub(crate) use bound_nodes::{VolumeAffinity, satisfies_constraints, volume_affinities};
+pub(crate) use capacity_cache::CapacityCache;
 pub(crate) use choice::placement_rank;
 pub use choice::{Criterion, PlacementRank};
 pub(crate) use filter::{DisplayBytes, DisplayCpus};

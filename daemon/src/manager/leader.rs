@@ -196,7 +196,7 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep((compute_time * IDLE_BACKOFF_FACTOR).min(IDLE_BACKOFF_MAX)) => {}
-                () = wait_for_change(&cluster, &state) => {}
+                () = wait_for_change(&cluster, state.clone()) => {}
             }
         }
         let later = clock::cluster_time_after(state.cluster_time());
@@ -227,9 +227,19 @@ async fn commit_plan(cluster: &Cluster, plan: Plan, now: Timestamp) -> Result<()
 }
 
 /// Waits for any state change other than task progress.
-pub(super) async fn wait_for_change(cluster: &Cluster, previous: &State) {
+pub(super) async fn wait_for_change(cluster: &Cluster, mut previous: Arc<State>) {
     let mut watch = cluster.view().watch();
-    while !cluster.state().differs_outside_tasks(previous) && watch.changed().await.is_ok() {}
+    loop {
+        let current = cluster.state();
+        if current.differs_outside_tasks(&previous) {
+            return;
+        }
+        // An older state would keep its tasks in memory.
+        previous = current;
+        if watch.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 fn time_until(at: Timestamp, now: Timestamp) -> Duration {

@@ -102,7 +102,7 @@ pub(super) async fn run(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>) {
                 .services()
                 .all(|service| service.autoscale.is_none() && service.traffic_split().is_none())
             {
-                wait_for_change(&cluster, &state).await;
+                wait_for_change(&cluster, state).await;
             }
         };
         tokio::select! {

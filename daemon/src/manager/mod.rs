@@ -153,7 +153,7 @@ impl Manager {
         let (of, until, all) = (cluster.clone(), stop.clone(), tracker.clone());
         let leadership_task =
             move || follow_leadership(of.clone(), dialer.clone(), sender.clone(), until.clone(), all.clone());
-        tracker.spawn(supervisor::supervise("office", stop.clone(), leadership_task));
+        tracker.spawn(supervisor::supervise("leadership", stop.clone(), leadership_task));
         Arc::new(Self { cluster, leadership, stop, tracker })
     }
 

@@ -16,7 +16,7 @@ const NICE: i32 = -5;
 
 /// Two threads: one may be busy with large entries while the other sends heartbeats.
 static LOG_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("log", 2));
-static LEADER_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("office", 1));
+static LEADER_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("leader", 1));
 /// One thread per CPU.
 static PORT_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     idle_memory::watch(&mut Builder::new_multi_thread()).thread_name("port").enable_all().build()

@@ -113,7 +113,7 @@ impl OrderManager {
             let nap = due.next.map_or(SLEEP_MAX, |next| next.since(now)).clamp(POLL_INTERVAL, SLEEP_MAX);
             let changed = async {
                 sleep(POLL_INTERVAL).await;
-                wait_for_change(&self.cluster, &state).await;
+                wait_for_change(&self.cluster, state).await;
             };
             tokio::select! {
                 Some(host) = running.next() => {
