@@ -42,6 +42,7 @@ pub mod sync;
 pub mod systemd;
 pub mod task_sockets;
 pub mod telemetry;
+mod timer;
 mod uploads;
 mod volume_wire;
 pub mod web_ui;

@@ -3,6 +3,7 @@
 use crate::config::Config;
 use crate::identity::tls::{self, Credentials};
 use crate::identity::{Identity, ca};
+use crate::timer::sleep_coalesced;
 use anyhow::{Context, Result};
 use nix::net::if_::if_nametoindex;
 use ring::digest::{SHA256, digest};
@@ -92,7 +93,7 @@ async fn follow_host_servers(servers: watch::Sender<Vec<SocketAddr>>) {
     loop {
         tokio::select! {
             () = servers.closed() => return,
-            () = tokio::time::sleep(RESOLV_CONF_INTERVAL) => {}
+            () = sleep_coalesced(RESOLV_CONF_INTERVAL) => {}
         }
         let now = host_dns_servers();
         servers.send_if_modified(|before| {

@@ -1,5 +1,6 @@
 //! Reports running tasks that hit their PID limit, which their programs see only as a failed `fork`.
 
+use crate::timer::sleep_coalesced;
 use rswarm_containers::executor::{Executor, pid_limit_warning};
 use rswarm_control::ids::ContainerId;
 use rswarm_control::worker::Observation;
@@ -14,7 +15,7 @@ pub(super) async fn watch(executor: Arc<Executor>, observations: mpsc::Sender<(C
     // The counters never reset, and earlier hits may have been against another limit.
     let mut previous = executor.pid_limit_hits().await;
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        sleep_coalesced(POLL_INTERVAL).await;
         let current = executor.pid_limit_hits().await;
         for (id, &(hits, limit)) in &current {
             let (known_hits, known_limit) = previous.get(id).copied().unwrap_or((0, limit));

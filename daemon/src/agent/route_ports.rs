@@ -3,6 +3,7 @@
 
 use super::session::Outbox;
 use super::task_runner::{TaskRunner, container_id, image_lease_holder};
+use crate::timer::sleep_coalesced;
 use rswarm_containers::executor::{Executor, State};
 use rswarm_control::assignment::Assignment;
 use rswarm_control::ids::{ServiceId, TaskId};
@@ -56,7 +57,7 @@ pub(super) async fn watch(
 ) {
     let (mut open, mut was_closed) = (BTreeSet::<(TaskId, u16)>::new(), BTreeSet::new());
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        sleep_coalesced(POLL_INTERVAL).await;
         let (assignment, targets) = (assignment.borrow().clone(), targets.borrow().clone());
         open.retain(|(task, _)| assignment.tasks.contains_key(task));
         let mut closed = BTreeSet::new();

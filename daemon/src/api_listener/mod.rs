@@ -9,6 +9,7 @@ pub use connection::{DockerConnection, RemoteAccess};
 use crate::authentication::{self, certificates, token_uses};
 use crate::member::Member;
 use crate::membership::Daemon;
+use crate::timer::sleep_coalesced;
 use crate::{background, sockets, supervisor};
 use connection::Server;
 use rswarm_control::State;
@@ -81,7 +82,7 @@ async fn follow_settings(daemon: &Arc<Daemon>, docker: &mpsc::Sender<DockerConne
             }
         }
         tokio::select! {
-            () = sleep(POLL_INTERVAL) => {}
+            () = sleep_coalesced(POLL_INTERVAL) => {}
             () = WAKE.notified() => {}
             () = accept_clients(listener.as_ref()) => {}
         }

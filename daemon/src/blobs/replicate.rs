@@ -3,6 +3,7 @@
 
 use crate::manager::Manager;
 use crate::registry_credentials;
+use crate::timer::sleep_coalesced;
 use rswarm_containers::image::{
     Error, Image, Platform, PullProgress, Reference, RegistrySettings, ServiceImage, Store, is_builtin,
 };
@@ -113,7 +114,7 @@ impl ImageReplicator {
         let mut complete = None;
         loop {
             let Some(view) = (self.manager)().map(|manager| manager.cluster().view().clone()) else {
-                tokio::time::sleep(POLL_INTERVAL).await;
+                sleep_coalesced(POLL_INTERVAL).await;
                 continue;
             };
             let mut changes = view.watch();

@@ -1,12 +1,12 @@
 //! Local events that make the reconciler check its gateway again.
 
 use crate::sockets;
+use crate::timer::sleep_coalesced;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::UnixStream;
-use tokio::time::sleep;
 
 /// How often to retry ports that another process is using.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -25,7 +25,7 @@ pub(super) async fn wait_for_exit(gateway: Option<&UnixStream>) {
 /// Returns when one of these addresses is free. Never returns if there are none.
 pub(super) async fn wait_for_free_address(addrs: &BTreeSet<SocketAddr>) {
     loop {
-        sleep(POLL_INTERVAL).await;
+        sleep_coalesced(POLL_INTERVAL).await;
         if addrs.iter().any(|addr| sockets::listen(*addr).is_ok()) {
             return;
         }

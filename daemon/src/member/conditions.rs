@@ -5,6 +5,7 @@
 use super::Member;
 use crate::clock;
 use crate::doctor::{NodeFacts, apparmor_condition, cgroups, disk, egress, kernel, ports, routes};
+use crate::timer::sleep_coalesced;
 use rswarm_control::conditions::clock_skew_condition;
 use rswarm_control::model::{NodeCondition, Subnet};
 use rswarm_control::problems::{self, Kind, Subject};
@@ -15,7 +16,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::time::sleep;
 
 /// The interval of checks that only read memory or one counter.
 const FAST_INTERVAL: Duration = Duration::from_secs(1);
@@ -126,7 +126,7 @@ pub(super) async fn monitor_conditions(member: Arc<Member>) {
     );
     let disks = async {
         loop {
-            sleep(FAST_INTERVAL * 2).await;
+            sleep_coalesced(FAST_INTERVAL * 2).await;
             check_disks(member).await;
         }
     };
@@ -164,7 +164,7 @@ async fn watch_daemon(member: &Member) {
             publish(member, "clock", skew.iter().cloned().collect());
         }
         last_skew = skew;
-        sleep(FAST_INTERVAL).await;
+        sleep_coalesced(FAST_INTERVAL).await;
     }
 }
 
@@ -178,7 +178,7 @@ async fn watch_host(member: &Member) {
             }
         }
         publish(member, "firewall", ports::firewall_conditions(&member.facts()).await);
-        sleep(SLOW_INTERVAL).await;
+        sleep_coalesced(SLOW_INTERVAL).await;
         // Skipped at daemon startup, when clients are waiting.
         if !is_kernel_complete {
             let missing: Vec<_> =
@@ -194,7 +194,7 @@ async fn watch_egress(member: &Member) {
     let target = &member.host_services().config.egress_target;
     let mut has_failed = false;
     loop {
-        sleep(SLOW_INTERVAL).await;
+        sleep_coalesced(SLOW_INTERVAL).await;
         let is_needed = member.agent().assignment().networks.values().any(|network| !network.internal);
         let failure = match is_needed {
             true => match egress::probe(target, &member.facts().managers).await {
@@ -207,7 +207,7 @@ async fn watch_egress(member: &Member) {
         let had_failed = std::mem::replace(&mut has_failed, failure.is_some());
         publish(member, "egress", failure.into_iter().filter(|_| had_failed).collect());
         if is_needed && !has_failed {
-            sleep(PROBE_INTERVAL - SLOW_INTERVAL).await;
+            sleep_coalesced(PROBE_INTERVAL - SLOW_INTERVAL).await;
         }
     }
 }

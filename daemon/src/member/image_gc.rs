@@ -7,6 +7,7 @@ use crate::agent::image_lease_holder;
 use crate::background::spawn_blocking;
 use crate::doctor::disk;
 use crate::rpc::dial::Purpose;
+use crate::timer::sleep_coalesced;
 use anyhow::{Context as _, Result};
 use futures_util::future::join;
 use rswarm_containers::executor::State;
@@ -15,7 +16,7 @@ use rswarm_proto::v1 as pb;
 use rswarm_proto::v1::dispatcher_client::DispatcherClient;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 /// How often the disk is measured.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -32,7 +33,7 @@ pub async fn run(member: Arc<Member>) {
     let watch = async {
         let (mut next_pass, mut reported) = (Instant::now(), None);
         loop {
-            sleep(INTERVAL).await;
+            sleep_coalesced(INTERVAL).await;
             let unfitting = member.host_services().images.take_disk_full_image();
             if reported.take_if(|at: &mut Instant| at.elapsed() >= DISK_FULL_REPORT_PERIOD).is_some() {
                 member.set_conditions("images", Vec::new());
@@ -62,7 +63,7 @@ async fn watch_namespaces(member: &Member) {
     let mut checked = None;
     loop {
         let Some(view) = member.manager().map(|manager| manager.cluster().view().clone()) else {
-            sleep(INTERVAL).await;
+            sleep_coalesced(INTERVAL).await;
             continue;
         };
         let mut changes = view.watch();
@@ -74,13 +75,13 @@ async fn watch_namespaces(member: &Member) {
                 Ok(()) => checked = names,
                 Err(error) => {
                     tracing::info!("cannot check for images of removed namespaces yet: {error:#}");
-                    sleep(INTERVAL).await;
+                    sleep_coalesced(INTERVAL).await;
                     continue;
                 }
             }
         }
         if changes.changed().await.is_err() {
-            sleep(INTERVAL).await;
+            sleep_coalesced(INTERVAL).await;
         }
     }
 }

@@ -6,6 +6,7 @@ use crate::agent::{self, MemberStatus};
 use crate::identity::Identity;
 use crate::identity::lock::DiskLock;
 use crate::manager::{LogLocation, Manager, log_identity};
+use crate::timer::sleep_coalesced;
 use anyhow::{Context, Result, bail, ensure};
 use rswarm_control::ids::ClusterId;
 use rswarm_proto::v1 as pb;
@@ -115,7 +116,7 @@ impl Member {
             }
             tokio::select! {
                 () = self.stop.cancelled() => return,
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = sleep_coalesced(POLL_INTERVAL) => {}
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Replicates all retained uploads to every manager, and removes uploads that a node no longer needs.
 
 use super::Member;
+use crate::timer::sleep_coalesced;
 use crate::uploads::{LABEL, blocking, remote_error};
 use anyhow::Result;
 use rswarm_control::model::NodeCondition;
@@ -9,7 +10,7 @@ use rswarm_control::uploads;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// How often a manager checks for missing uploads, and the retry delay after a failed fetch.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -23,7 +24,7 @@ pub async fn replicate_uploads(member: Arc<Member>) {
     let work = async {
         let (mut results, mut collected) = (FetchResults::default(), Instant::now());
         loop {
-            sleep(INTERVAL).await;
+            sleep_coalesced(INTERVAL).await;
             member.set_conditions("uploads", results.fetch_missing(&member).await);
             if collected.elapsed() >= COLLECT_INTERVAL {
                 collected = Instant::now();

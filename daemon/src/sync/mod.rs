@@ -13,6 +13,7 @@ use crate::clock;
 use crate::manager::Leadership;
 use crate::manager::cluster::{Cluster, WriteError};
 use crate::member::Member;
+use crate::timer::sleep_coalesced;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rswarm_control::model::GitSync;
@@ -41,7 +42,7 @@ pub(crate) async fn run(member: Arc<Member>, checks: Arc<dyn SetChecks>) {
                 }
             }
         }
-        tokio::time::sleep(ROLE_CHECK_INTERVAL).await;
+        sleep_coalesced(ROLE_CHECK_INTERVAL).await;
     }
 }
 

@@ -9,6 +9,7 @@ mod webhook;
 
 use crate::manager::Manager;
 use crate::member::Member;
+use crate::timer::sleep_coalesced;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ pub(super) async fn run(member: Arc<Member>) {
                 }
             }
         }
-        tokio::time::sleep(EVALUATION_INTERVAL).await;
+        sleep_coalesced(EVALUATION_INTERVAL).await;
     }
 }
 

@@ -5,6 +5,7 @@ use super::volume_run;
 use crate::backups::resolve;
 use crate::manager::{Leadership, Manager};
 use crate::member::Member;
+use crate::timer::sleep_coalesced;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rswarm_control::admission::{BackupAction, Request};
@@ -33,7 +34,7 @@ pub async fn drive_backups(member: Arc<Member>) {
                 }
             }
         }
-        tokio::time::sleep(RETRY_DELAY).await;
+        sleep_coalesced(RETRY_DELAY).await;
     }
 }
 

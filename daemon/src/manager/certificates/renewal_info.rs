@@ -5,6 +5,7 @@ use super::https::HttpsClient;
 use super::{ORDER_TIMEOUT, OrderManager};
 use crate::clock;
 use crate::identity::ca;
+use crate::timer::sleep_coalesced;
 use anyhow::{Context as _, Result};
 use instant_acme::{Account, CertificateIdentifier};
 use rswarm_control::certificates::{self, Issuer};
@@ -15,7 +16,7 @@ use rustls::pki_types::pem::PemObject as _;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 /// How often the certificates and the account are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,7 +42,7 @@ impl OrderManager {
         let mut next_polls: BTreeMap<(String, Timestamp), Instant> = BTreeMap::new();
         let mut failed: Option<(Acme, Instant)> = None;
         loop {
-            sleep(CHECK_INTERVAL).await;
+            sleep_coalesced(CHECK_INTERVAL).await;
             let state = self.cluster.state();
             let Some(acme) = state.cluster().and_then(|cluster| cluster.settings.acme.as_ref()) else {
                 continue;

@@ -3,6 +3,7 @@
 use super::super::Control;
 use super::write::Mode;
 use crate::manager::cluster::Cluster;
+use crate::timer::sleep_coalesced;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rswarm_kubernetes::write::{FollowUp, due_follow_ups, has_follow_ups};
@@ -37,7 +38,7 @@ impl Control {
                     }
                 }
             }
-            sleep(ROLE_CHECK_INTERVAL).await;
+            sleep_coalesced(ROLE_CHECK_INTERVAL).await;
         }
     }
 
