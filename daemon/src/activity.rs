@@ -17,7 +17,8 @@ const ACTION_CHARS_MAX: usize = 512;
 /// The recent events, and their subscribers.
 pub struct EventLog {
     recent_events: Mutex<VecDeque<pb::Event>>,
-    sender: broadcast::Sender<pb::Event>,
+    /// Events are boxed, because the channel allocates all its slots in advance.
+    sender: broadcast::Sender<Box<pb::Event>>,
 }
 
 impl Default for EventLog {
@@ -55,7 +56,7 @@ impl EventLog {
     }
 
     /// Returns the events since `since_ms`, and a receiver for all later ones.
-    pub fn subscribe(&self, since_ms: u64) -> (Vec<pb::Event>, broadcast::Receiver<pb::Event>) {
+    pub fn subscribe(&self, since_ms: u64) -> (Vec<pb::Event>, broadcast::Receiver<Box<pb::Event>>) {
         let recent = self.recent_events.lock().unwrap_or_else(PoisonError::into_inner);
         (recent.iter().filter(|event| event.at_ms >= since_ms).cloned().collect(), self.sender.subscribe())
     }
@@ -80,7 +81,7 @@ impl EventLog {
         }
         recent.push_back(event.clone());
         // An error means that there is no subscriber.
-        let _ = self.sender.send(event);
+        let _ = self.sender.send(Box::new(event));
     }
 }
 

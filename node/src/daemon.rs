@@ -27,6 +27,7 @@ const SOCKET_QUEUE_CAPACITY: usize = 64;
 
 /// Runs a node until it is asked to stop.
 pub fn run_in_foreground(flags: Flags, socket: PathBuf) -> ExitCode {
+    memory::configure();
     rswarm::telemetry::init();
     let run = || -> Result<()> {
         // Unblock all signals before any thread starts: a signal mask inherited from the parent process could block

@@ -3,11 +3,11 @@
 pub use rswarm::doctor::check_without_daemon;
 
 use crate::{Cli, daemon, prepare_shutdown, reference};
-use clap::{CommandFactory as _, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 use rswarm::config::Flags;
 use rswarm_bench as bench;
 use rswarm_chaos::command::{drill, lab, sim};
-use rswarm_cli::remote::dial_stdio;
+use rswarm_cli::remote::{DaemonSelector, dial_stdio};
 use rswarm_cli::{run_without_daemon, unattended};
 use rswarm_demo::Demo;
 use std::path::PathBuf;
@@ -35,6 +35,32 @@ pub enum LocalCommand {
     Reference(reference::Reference),
 }
 
+/// The commands that run for long. Building the parser for all commands would fragment their heaps for good.
+#[derive(Parser)]
+struct ServerCli {
+    #[command(flatten)]
+    selector: DaemonSelector,
+    #[command(subcommand)]
+    command: ServerCommand,
+}
+
+#[derive(Subcommand)]
+enum ServerCommand {
+    Daemon(Box<Flags>),
+    Demo(Box<Demo>),
+}
+
+/// Runs a [`ServerCommand`]. Leaves help and usage errors to the full parser.
+fn dispatch_server() -> Option<ExitCode> {
+    std::env::args_os().nth(1).filter(|command| command == "daemon" || command == "demo")?;
+    let ServerCli { selector, command } = ServerCli::try_parse().ok()?;
+    let socket = selector.local_socket().ok()?;
+    Some(match command {
+        ServerCommand::Daemon(flags) => daemon::run_in_foreground(*flags, socket),
+        ServerCommand::Demo(demo) => demo.run(),
+    })
+}
+
 /// Sets up this process. If it was started as an internal subprocess, runs that and returns its exit code.
 pub fn dispatch() -> Option<ExitCode> {
     rswarm_containers::name_service::use_built_in();
@@ -46,7 +72,10 @@ pub fn dispatch() -> Option<ExitCode> {
     let dispatched = dispatched.or_else(|| rswarm::web_ui::dispatch(rswarm_ui::hosted::server));
     let dispatched =
         dispatched.or_else(|| rswarm::sync::source::dispatch(unattended::discover, unattended::prepare));
-    dispatched.or_else(rswarm::systemd::dispatch).or_else(dial_stdio::run_if_named_docker)
+    dispatched
+        .or_else(rswarm::systemd::dispatch)
+        .or_else(dial_stdio::run_if_named_docker)
+        .or_else(dispatch_server)
 }
 
 pub fn run_locally(command: LocalCommand, socket: PathBuf) -> ExitCode {

@@ -145,7 +145,7 @@ impl pb::containers_server::Containers for ContainersService {
                         .await;
                     return;
                 };
-                events = vec![event];
+                events = vec![*event];
             }
         });
         Ok(Response::new(stream_from_channel(receiver)))
