@@ -7,10 +7,12 @@ use std::{
     io,
     os::fd::OwnedFd,
     pin::Pin,
+    sync::atomic::{AtomicBool, Ordering},
     task::{Context, Poll, ready},
     time::Duration,
 };
 
+use rustix::net::{SendFlags, send};
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
 use tokio::{
     io::{AsyncRead, AsyncWriteExt, Interest, ReadBuf},
@@ -27,6 +29,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 const PIPE_BYTES: usize = 512 << 10;
 /// A bulk transfer ends after this long without data.
 const BULK_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
+/// After one direction fails, the other gets this long to deliver what preceded the reset, such as an error response.
+const RESET_GRACE_PERIOD: Duration = Duration::from_millis(50);
 
 /// Limits the descriptors and the kernel memory of pipes. Further bulk transfers are copied.
 static PIPE_PERMITS: Semaphore = Semaphore::const_new(64);
@@ -38,7 +42,9 @@ thread_local! {
 /// Relays both directions until both have ended, or one fails.
 pub(super) async fn relay(one: &mut TcpStream, other: &mut TcpStream) -> io::Result<()> {
     let ((from_one, to_one), (from_other, to_other)) = (one.split(), other.split());
-    tokio::try_join!(forward(from_one, to_other), forward(from_other, to_one)).map(drop)
+    let has_failed = AtomicBool::new(false);
+    tokio::try_join!(forward(from_one, to_other, &has_failed), forward(from_other, to_one, &has_failed))
+        .map(drop)
 }
 
 /// A relay enables this until it has written a stream's end. Otherwise the kernel would close the socket normally if
@@ -48,13 +54,31 @@ pub(super) fn set_reset_on_close(stream: &TcpStream, enabled: bool) {
     let _ = socket2::SockRef::from(stream).set_linger(enabled.then_some(Duration::ZERO));
 }
 
-async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, has_failed: &AtomicBool) -> io::Result<()> {
     set_reset_on_close(to.as_ref(), true);
+    let result = copy_to_end(&mut from, &mut to).await;
+    // The kernel reports a reset only once. If a write got that error, reads see a normal end.
+    let was_reset = has_failed.fetch_or(result.is_err(), Ordering::Relaxed);
+    if result.is_ok() && !was_reset {
+        set_reset_on_close(to.as_ref(), false);
+        return to.shutdown().await;
+    }
+    // This sends data that was waiting for a FIN.
+    let _ = to.as_ref().set_nodelay(true);
+    if !was_reset {
+        tokio::time::sleep(RESET_GRACE_PERIOD).await;
+    }
+    result.and(Err(io::ErrorKind::ConnectionReset.into()))
+}
+
+async fn copy_to_end(from: &mut ReadHalf<'_>, to: &mut WriteHalf<'_>) -> io::Result<()> {
     loop {
-        let (length, unsent) = poll_fn(|context| poll_copy(context, &mut from, &to)).await?;
+        // If the sender has already closed, its last data shares a packet with the FIN.
+        let mut flags = SendFlags::NOSIGNAL;
+        flags.set(SendFlags::MORE, from.ready(Interest::READABLE).await?.is_read_closed());
+        let (length, unsent) = poll_fn(|context| poll_copy(context, from, to.as_ref(), flags)).await?;
         if length == 0 {
-            set_reset_on_close(to.as_ref(), false);
-            return to.shutdown().await;
+            return Ok(());
         }
         to.write_all(&unsent).await?;
         drop(unsent);
@@ -70,13 +94,15 @@ async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()
 fn poll_copy(
     context: &mut Context<'_>,
     from: &mut ReadHalf<'_>,
-    to: &WriteHalf<'_>,
+    to: &TcpStream,
+    flags: SendFlags,
 ) -> Poll<io::Result<(usize, Vec<u8>)>> {
     BUFFER.with_borrow_mut(|buffer| {
         let mut buffer = ReadBuf::new(buffer);
         ready!(Pin::new(from).poll_read(context, &mut buffer))?;
         let data = buffer.filled();
-        let sent = match if data.is_empty() { Ok(0) } else { to.try_write(data) } {
+        let write = || Ok(send(to, data, flags)?);
+        let sent = match if data.is_empty() { Ok(0) } else { to.try_io(Interest::WRITABLE, write) } {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
             sent => sent?,
         };
@@ -178,6 +204,22 @@ mod tests {
         for mut side in [client, server] {
             assert_eq!(side.read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
         }
+    }
+
+    #[tokio::test]
+    async fn a_response_arrives_before_the_reset_that_rejects_an_upload() {
+        let (mut client, mut server, _relay) = connect().await;
+        client.set_nodelay(true).unwrap();
+        client.write_u8(1).await.unwrap();
+        server.read_u8().await.unwrap();
+        server.writable().await.unwrap();
+        // The relay shares this thread, so it finds both directions ready.
+        server.try_write(&[2]).unwrap();
+        set_reset_on_close(&server, true);
+        drop(server);
+        client.try_write(&[1]).unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), 2);
+        assert_eq!(client.read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
     }
 
     #[tokio::test]
