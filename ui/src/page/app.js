@@ -91,6 +91,11 @@ async function start() {
     if (hasEdits()) event.preventDefault();
   });
   setRenderer(renderPage);
+  // Describing a screen starts its queries, which then need not wait for the next frame.
+  addEventListener('hashchange', () => {
+    const route = currentRoute();
+    if ([listScreen, detailScreen].includes(SCREENS.get(route.name))) SCREENS.get(route.name)(route);
+  });
   // The server ends the subscription when the user's roles change, which affects the header and every button.
   subscribe(refreshQueries);
   redraw();

@@ -12,19 +12,34 @@ const RANGES = [[15, '15 min'], [60, '1 hour'], [1440, '24 hours']];
 // The smallest top of each axis, so that noise on an idle service does not look like a spike.
 const AXIS_MIN = { cores: 0.1, bytes: 16 << 20, 'req/s': 1, '%': 4, ms: 10 };
 const INTERVALS = 4;
+// The range of coordinates. They are integers, which are faster to format than fractions.
+const SIZE = 10_000;
 
 // `pointer` is the hovered fraction of the time axis, which all charts share.
 const state = { minutes: 60, pointer: null };
 
-export function charts(kind, id) {
+// The charts of each response, with the state that they were drawn for.
+const grids = new WeakMap();
+
+export function useCharts(kind, id) {
   const url = withQuery('/api/charts', { kind, id, day: Number(state.minutes > 60) });
-  const query = useQuery(`charts ${kind} ${id}`, url, { intervalMs: 30_000, isLive: false });
+  return useQuery(`charts ${kind} ${id}`, url, { intervalMs: 30_000, isLive: false });
+}
+
+export function charts(kind, id) {
+  const query = useCharts(kind, id);
   if (query.error?.status === 403) return null;
   return h('section', { class: 'column metrics' },
     h('div', { class: 'row spread' }, h('h2', {}, 'Metrics'),
       h('div', { class: 'segmented', role: 'group', 'aria-label': 'Time range' }, RANGES.map(([minutes, label]) =>
         button(label, () => update(state, { minutes }), { 'aria-pressed': String(minutes === state.minutes) })))),
-    queryView(query, chartGrid));
+    queryView(query, cachedGrid));
+}
+
+function cachedGrid(data) {
+  const key = `${state.minutes} ${state.pointer}`;
+  if (grids.get(data)?.key !== key) grids.set(data, { key, grid: chartGrid(data) });
+  return grids.get(data).grid;
 }
 
 function chartGrid({ to_ms: to, charts: specs = [], deployments = [], notes = [] }) {
@@ -56,21 +71,21 @@ function chart({ title, unit, limit, series: allSeries = [] }, from, to, deploym
   const values = series.flatMap(({ points }) => points.map(([, value]) => value)).filter((value) => value !== null);
   const peak = Math.max(0, ...values);
   const max = axisMax(Math.max(peak, limit || 0), unit);
-  const x = (at) => Math.min(100, (at - from) / (to - from) * 100).toFixed(2);
-  const y = (value) => (100 - value / max * 100).toFixed(2);
-  const horizontal = (value, style) => h('line', { class: style, x1: 0, x2: 100, y1: y(value), y2: y(value) });
-  const vertical = (at, style) => h('line', { class: style, x1: x(at), x2: x(at), y1: 0, y2: 100 });
+  const x = (at) => Math.round(Math.min(1, (at - from) / (to - from)) * SIZE);
+  const y = (value) => Math.round((1 - value / max) * SIZE);
+  const horizontal = (value, style) => h('line', { class: style, x1: 0, x2: SIZE, y1: y(value), y2: y(value) });
+  const vertical = (at, style) => h('line', { class: style, x1: x(at), x2: x(at), y1: 0, y2: SIZE });
   const ticks = Array.from({ length: INTERVALS + 1 }, (_, index) => max * (1 - index / INTERVALS));
   const markers = deployments.filter(({ at_ms }) => at_ms >= from);
   const hovered = state.pointer !== null && from + state.pointer * (to - from);
-  const marker = hovered && markers.findLast(({ at_ms }) => Math.abs(x(at_ms) - x(hovered)) < 1.5);
+  const marker = hovered && markers.findLast(({ at_ms }) => Math.abs(x(at_ms) - x(hovered)) < 0.015 * SIZE);
   const summary = values.length ? `Peak ${formatValue(peak, unit)}` : 'No data';
   return h('figure', { class: 'card chart' },
     h('figcaption', {}, h('b', {}, title), unit !== 'bytes' && h('span', {}, unit),
       h('span', { class: 'readout' }, hovered ? [marker && `${marker.label} · `, formatTime(hovered)] : summary)),
     h('div', { class: 'y-axis' }, ticks.map((tick) => h('span', {}, formatValue(tick, unit === 'bytes' ? unit : '')))),
     h('svg', {
-      viewBox: '0 0 100 100', preserveAspectRatio: 'none', role: 'img', 'aria-label': `${title}: ${summary}`,
+      viewBox: `0 0 ${SIZE} ${SIZE}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': `${title}: ${summary}`,
       onpointermove: trackPointer, onpointerleave: () => update(state, { pointer: null }),
     },
     ticks.map((tick) => horizontal(tick, 'grid')),
@@ -79,7 +94,7 @@ function chart({ title, unit, limit, series: allSeries = [] }, from, to, deploym
     series.map(({ points }, index) => segments(points).map((segment) => {
       const line = `M${segment.map(([at, value]) => `${x(at)} ${y(value)}`).join('L')}h0`;
       return [
-        series.length === 1 && h('path', { class: 'area series-0', d: `${line}V100H${x(segment[0][0])}z` }),
+        series.length === 1 && h('path', { class: 'area series-0', d: `${line}V${SIZE}H${x(segment[0][0])}z` }),
         h('path', { class: `series-${index % 8}`, d: line }),
       ];
     })),

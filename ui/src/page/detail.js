@@ -1,8 +1,8 @@
 // The screen of any one object. A failure comes first, with its reason, last output and fix.
 import { actionBar } from './action.js';
 import { withQuery } from './api.js';
-import { charts } from './chart.js';
-import { button, card, empty, link, linkButton, message, pageHeader, preformatted, queryView, relativeTime, table } from './components.js';
+import { charts, useCharts } from './chart.js';
+import { button, card, empty, link, linkButton, loading, message, pageHeader, preformatted, queryView, relativeTime, table } from './components.js';
 import { h } from './dom.js';
 import { capitalize } from './format.js';
 import { icon } from './icons.js';
@@ -13,15 +13,18 @@ import { KINDS, listUrl, objectUrl } from './routes.js';
 import { openShell } from './terminal.js';
 
 const TABS = [['', 'Overview'], ['config', 'Configuration'], ['history', 'History'], ['logs', 'Logs']];
+// The kinds whose charts are requested along with the object.
+const CHARTED_KINDS = ['stack', 'service', 'task', 'node'];
 // The facts of `rswarm why` that no section shows.
 const EXPLAINED_FACTS = ['Autoscaling', 'Load', 'Replaced'];
 
 export function detailScreen({ name: kind, id, path, params }) {
-  const query = useQuery(path, withQuery('/api/detail', { kind, id }));
+  const query = useQuery(path, withQuery('/api/detail', { kind, id, brief: params.tab !== 'config' }));
   const { label, title: listTitle } = KINDS.get(kind);
   const parent = link(listUrl(kind), listTitle);
   const object = query.data;
   if (!object) {
+    if (!query.error && !params.tab && CHARTED_KINDS.includes(kind)) useCharts(kind, id);
     const title = query.error?.status === 404 ? `${label} not found` : label;
     return { title, content: [pageHeader({ title, parent }), queryView(query)] };
   }
@@ -39,7 +42,8 @@ export function detailScreen({ name: kind, id, path, params }) {
         actionBar(object.actions)),
       tabs.length > 1 && h('nav', { class: 'tabs', 'aria-label': label },
         tabs.map(([name, text]) => h('a', { href: objectUrl(kind, id, { tab: name }), 'aria-current': name === tab && 'page' }, text))),
-      queryView(query, () => h('div', { class: 'column', key: tab }, tabContent(object, tab, sectionsOf(tab)))),
+      queryView(query, () => h('div', { class: 'column', key: tab },
+        tab === 'config' && !query.isCurrent ? loading() : tabContent(object, tab, sectionsOf(tab)))),
     ],
   };
 }

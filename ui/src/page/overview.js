@@ -77,11 +77,17 @@ const stat = (kind, label, value, total, ratio, status) => h('a', { class: 'card
   h('span', { class: 'row spread muted' }, label, icon(kind)),
   h('span', {}, h('b', {}, value), ' ', h('span', { class: 'muted nowrap' }, `of ${total}`)), meter(ratio, status));
 
+// The first rows by status and name, without sorting thousands of objects.
+function selectWorst(objects) {
+  const compare = (a, b) => STATUSES.indexOf(a.mood) - STATUSES.indexOf(b.mood) || compareNames(a.name, b.name);
+  return objects.reduce((worst, object) =>
+    worst.length === ROWS_MAX && compare(object, worst.at(-1)) >= 0 ? worst : [...worst, object].sort(compare).slice(0, ROWS_MAX), []);
+}
+
 function summaryCard(kind, objects, describe, state) {
   const { title } = KINDS.get(kind);
-  const worst = objects.toSorted((a, b) => STATUSES.indexOf(a.mood) - STATUSES.indexOf(b.mood) || compareNames(a.name, b.name));
   return card({ title, aside: link(listUrl(kind), objects.length > ROWS_MAX ? `View all ${formatNumber(objects.length)}` : 'View all') },
-    objects.length ? h('ul', { class: 'items' }, worst.slice(0, ROWS_MAX).map((object) => h('li', { key: object.id },
+    objects.length ? h('ul', { class: 'items' }, selectWorst(objects).map((object) => h('li', { key: object.id },
       statusIcon(object.mood),
       h('div', { class: 'row' }, link(objectUrl(kind, object.id), object.name), h('span', { class: 'muted small' }, describe(object))),
       h('span', { class: 'muted nowrap' }, state(object)))))
