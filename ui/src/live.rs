@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
+use tokio::task::spawn_blocking;
 
 /// How long a snapshot is used while no page keeps it up to date.
 const UNWATCHED_LIFETIME: Duration = Duration::from_secs(1);
@@ -171,12 +172,16 @@ impl Live {
                     Err(status) if status.code() != tonic::Code::Unauthenticated => {
                         let mut last = published();
                         last.cluster.problem = rswarm_client::Error::from(status).message;
-                        return self.publish(&last, epoch);
+                        return self.publish(last, epoch);
                     }
                     _ => return,
                 }
             }
-            self.publish(&snapshot, epoch);
+            // Copying thousands of tasks would stall the requests that this thread handles.
+            let copying = spawn_blocking(move || (snapshot.clone(), snapshot));
+            let Ok((copy, original)) = copying.await else { return };
+            snapshot = original;
+            self.publish(copy, epoch);
             let pause = async {
                 if self.changed.receiver_count() > 0 {
                     return events.wait_for_next_refresh(took).await;
@@ -192,13 +197,15 @@ impl Live {
         }
     }
 
-    fn publish(&self, snapshot: &Snapshot, epoch: u64) {
+    fn publish(&self, snapshot: Snapshot, epoch: u64) {
         let mut latest = self.latest.borrow().clone();
-        let is_changed = *latest.snapshot != *snapshot;
+        let is_changed = *latest.snapshot != snapshot;
         if is_changed || latest.epoch != epoch {
-            (latest.snapshot, latest.version) = (Arc::new(snapshot.clone()), latest.version + 1);
+            (latest.snapshot, latest.version) = (Arc::new(snapshot), latest.version + 1);
         }
-        self.latest.send_replace(Latest { epoch, is_current: true, ..latest });
+        let previous = self.latest.send_replace(Latest { epoch, is_current: true, ..latest });
+        // Freeing a snapshot is slow, too.
+        spawn_blocking(move || drop(previous));
         if is_changed {
             self.update_board();
         }
@@ -247,12 +254,12 @@ mod tests {
         let live = Live::new();
         let mut changes = live.changes(true);
         let (seen, _) = live.message(None, true).expect("a new page gets the whole");
-        live.publish(&Snapshot::unavailable("the daemon is gone"), 0);
+        live.publish(Snapshot::unavailable("the daemon is gone"), 0);
         assert!(changes.has_changed().expect("the board is there"));
         changes.mark_unchanged();
         let (seen, message) = live.message(Some(seen), true).expect("there is news");
         assert!(message.contains(r#""trouble":"the daemon is gone""#), "{message}");
-        live.publish(&Snapshot::unavailable("the daemon is gone"), 0);
+        live.publish(Snapshot::unavailable("the daemon is gone"), 0);
         assert!(!changes.has_changed().expect("the board is there"));
         assert_eq!(live.message(Some(seen), true), None);
     }
@@ -260,10 +267,10 @@ mod tests {
     #[tokio::test]
     async fn tasks_are_serialized_only_once_a_client_subscribes_to_them() {
         let (live, mut snapshot) = (Live::new(), Snapshot::unavailable("gone"));
-        live.publish(&snapshot, 0);
+        live.publish(snapshot.clone(), 0);
         let page = live.changes(false);
         snapshot.tasks.insert("1".into(), Default::default());
-        live.publish(&snapshot, 0);
+        live.publish(snapshot, 0);
         assert!(page.has_changed().expect("the board is there"));
         let has_task = || live.message(None, true).expect("a whole board").1.contains("task/1");
         assert!(!has_task());

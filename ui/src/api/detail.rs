@@ -4,7 +4,7 @@ use super::actions::Action;
 use super::document::{Choice, Detail, Listing, Row, link, link_by_name, state, text, time};
 use super::jobs::{self, arguments};
 use super::kinds::Kind;
-use super::listings::{CLUSTER_BACKUP, node_link, task_row};
+use super::listings::{CLUSTER_BACKUP, node_link, nodes, task_row};
 use super::{Api, Permission, Result};
 use crate::error::HttpError;
 use crate::{reply, to_json};
@@ -24,6 +24,9 @@ use std::sync::Arc;
 pub(super) struct Object {
     kind: Kind,
     id: String,
+    /// Leaves out the output of `inspect` if it has its own tab. It takes longer than the rest of the screen.
+    #[serde(default)]
+    brief: bool,
 }
 
 /// The inputs of a screen.
@@ -32,13 +35,14 @@ pub(super) struct Screen<'a> {
     pub(super) api: &'a Api,
     pub(super) caller: &'a Caller,
     pub(super) snapshot: &'a Snapshot,
+    is_brief: bool,
 }
 
 pub(super) async fn detail(State(api): State<Arc<Api>>, Query(object): Query<Object>) -> Result<Response> {
     let caller = api.caller().await?;
     caller.require_in_scope(object.kind.permission())?;
     let (version, snapshot) = api.live.snapshot().await?;
-    let screen = Screen { api: &api, caller: &caller, snapshot: &snapshot };
+    let screen = Screen { api: &api, caller: &caller, snapshot: &snapshot, is_brief: object.brief };
     let render = async {
         let mut detail = match object.kind {
             Kind::Service => screen.service(&object.id).await?,
@@ -58,7 +62,10 @@ pub(super) async fn detail(State(api): State<Arc<Api>>, Query(object): Query<Obj
 
 impl Screen<'_> {
     async fn listed(self, kind: Kind, id: &str) -> Result<Detail> {
-        let listing = self.api.listing(kind).await?;
+        let listing = match kind {
+            Kind::Node => Arc::new(nodes(self.snapshot, |node, name| node == id || name == id)),
+            _ => self.api.listing(kind).await?,
+        };
         let rows = Vec::from_iter(listing.rows.iter().filter(|row| row.id == id || row.name() == id));
         let row = *rows.first().ok_or_else(|| HttpError::not_found(id))?;
         let mut detail = Detail::new(kind, &listing.columns, row);
@@ -89,7 +96,7 @@ impl Screen<'_> {
     }
 
     async fn add_sections(self, kind: Kind, detail: &mut Detail) -> Result<()> {
-        let (Self { api, caller, snapshot }, id) = (self, detail.id.clone());
+        let (Self { api, caller, snapshot, .. }, id) = (self, detail.id.clone());
         match kind {
             Kind::Stack => self.stack(detail).await?,
             Kind::Volume => self.volume(detail).await?,
@@ -287,6 +294,11 @@ impl Screen<'_> {
 
     /// Adds what a command prints about the object, or why it fails.
     pub(super) async fn add_output(self, detail: &mut Detail, title: &str, command: &str) {
+        // Every screen with charts has tabs.
+        if self.is_brief && detail.charts {
+            detail.add_text(title, "");
+            return;
+        }
         let lines =
             jobs::output(self.api.connection.clone(), Job::StaleRead(arguments(command, &detail.id))).await;
         // A config's data has its own section.

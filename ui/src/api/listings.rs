@@ -10,7 +10,7 @@ use rswarm_cli::view_model::{DisplayStatus, Snapshot, Task};
 use rswarm_control::model::{ReleaseOutcome, namespace_of, qualify};
 use rswarm_proto::v1 as pb;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// The ID of the cluster's own backup policy. No volume can have this name.
@@ -32,7 +32,7 @@ impl Api {
         // A column is a key of the command's JSON, followed by its heading if that differs.
         let (command, columns) = match kind {
             Kind::Service => return Ok(services(snapshot)),
-            Kind::Node => return Ok(nodes(snapshot)),
+            Kind::Node => return Ok(nodes(snapshot, |_, _| true)),
             Kind::Backup => return Ok(backups(snapshot)),
             Kind::Task => {
                 return Ok(Listing::new(
@@ -133,16 +133,20 @@ pub(super) fn task_row(snapshot: &Snapshot, id: &str, task: &Task) -> Row {
     Row::object(Kind::Task, id, &task.name, cells)
 }
 
-fn nodes(snapshot: &Snapshot) -> Listing {
-    let mut counts = BTreeMap::<&str, u32>::new();
-    for task in snapshot.tasks.values().filter(|it| it.state == "running" && !it.is_past) {
-        *counts.entry(&task.node).or_default() += 1;
+/// The nodes whose ID and name match.
+pub(super) fn nodes(snapshot: &Snapshot, matches: impl Fn(&str, &str) -> bool) -> Listing {
+    let nodes = Vec::from_iter(snapshot.nodes.iter().filter(|(id, node)| matches(id, &node.name)));
+    let mut counts: HashMap<&str, u32> = nodes.iter().map(|(id, _)| (id.as_str(), 0)).collect();
+    for task in snapshot.tasks.values() {
+        if let Some(count) = counts.get_mut(task.node.as_str()) {
+            *count += u32::from(task.state == "running" && !task.is_past);
+        }
     }
     let meter = |used: u64, total: u64, format: fn(u64) -> String| Cell {
         ratio: Some((used as f32 / total.max(1) as f32).min(1.0)),
         ..text(format!("{} of {}", format(used), format(total)))
     };
-    let rows = snapshot.nodes.iter().map(|(id, node)| {
+    let rows = nodes.into_iter().map(|(id, node)| {
         let cells = [
             badge(node.display_status, node.status),
             text(if node.is_leader { "leader" } else { &node.role }),
