@@ -38,6 +38,16 @@ export default {
     await rswarm('stack rm staging/blog');
   }),
 
+  'the variable of a secret has a required field from the start': () => asAdmin(async (page) => {
+    const file = writeFile('vault.yaml', 'services:\n  app: {image: rswarm/demo, secrets: [key]}\nsecrets:\n  key: {environment: KEY}\n');
+    await rswarm('--namespace staging stack deploy --detach=false vault -c', file, '--env-file', writeFile('vault.env', 'KEY=first'));
+    await visit(page, 'deploy/staging/vault');
+    await page.fill('[aria-label="Value of KEY"]:invalid', 'second');
+    await press(page, 'Show plan');
+    await waitForText(page, '.diff', 'vault_key');
+    await rswarm('stack rm staging/vault');
+  }),
+
   'a pasted value keeps its line breaks': () => asAdmin(async (page) => {
     await visit(page, 'deploy');
     await page.fill('[name=name]', 'staging/keys');

@@ -41,14 +41,20 @@ pub(super) async fn source(
         ("These files keep their deployed contents", Vec::from_iter(source.files.into_keys())),
         (
             "The values of secrets are not stored, so enter these again",
-            Vec::from_iter(source.secret_variables),
+            Vec::from_iter(source.secret_variables.iter().cloned()),
         ),
         ("Active profiles", Vec::from_iter(source.profiles)),
     ] {
         notes.extend((!names.is_empty()).then(|| format!("{note}: {}.", names.join(", "))));
     }
     let variables = Vec::from_iter(source.variables.keys().map(|name| json!({ "name": name })));
-    let body = json!({ "text": source.text, "release": last.release, "variables": variables, "note": notes.join(" ") });
+    let body = json!({
+        "text": source.text,
+        "release": last.release,
+        "variables": variables,
+        "secret_variables": source.secret_variables,
+        "note": notes.join(" "),
+    });
     Ok(reply::json(to_json(&body)))
 }
 

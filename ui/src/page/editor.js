@@ -37,8 +37,8 @@ class Editor {
   }
 
   get draft() {
-    const { text = '', release, variables = [] } = this.source;
-    return getDraft(this.id) || { name: this.id, text, release, prune: false, variables: variables.map(({ name }) => ({ name, value: '', isStored: true })) };
+    const { text = '', release } = this.source;
+    return getDraft(this.id) || { name: this.id, text, release, prune: false, variables: variablesOf(this.source) };
   }
 
   get qualifiedName() {
@@ -145,10 +145,10 @@ class Editor {
   }
 
   conflictView() {
-    const { release, text, variables = [] } = this.source;
+    const { release, text } = this.source;
     const keepEdits = () => {
-      const added = variables.filter(({ name }) => !this.draft.variables.some((variable) => variable.name === name));
-      this.edit({ release, variables: [...this.draft.variables, ...added.map(({ name }) => ({ name, value: '', isStored: true }))] });
+      const added = variablesOf(this.source).filter(({ name }) => !this.draft.variables.some((variable) => variable.name === name));
+      this.edit({ release, variables: [...this.draft.variables, ...added] });
       this.error = null;
     };
     return notice('waiting', h('div', { class: 'column' },
@@ -185,6 +185,12 @@ class Editor {
         : h('p', { class: 'muted' }, message('Values for `${NAME}` in the file.'))));
   }
 }
+
+// The fields for a release's variables. The values of secrets are not stored, so they are required.
+const variablesOf = ({ variables = [], secret_variables: secrets = [] }) => [
+  ...variables.map(({ name }) => ({ name, value: '', isStored: true })),
+  ...secrets.map((name) => ({ name, value: '', isLost: true })),
+];
 
 // A text area with line numbers.
 const codeInput = (text, onChange) => h('div', { class: 'code-input' },
