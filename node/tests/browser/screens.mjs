@@ -52,6 +52,23 @@ export default {
     await rswarm('service rm shop');
   }),
 
+  'the plan of a drain names the services that stop': () => asAdmin(async (page) => {
+    await createService('pinned --constraint node.hostname==n3 rswarm/demo');
+    await createService('agent --mode global rswarm/demo');
+    await visit(page, 'node/n3');
+    await page.click('[data-action="node.drain"]');
+    await waitForText(page, 'dialog .notice', /pinned stops completely. It cannot move: .*hostname==n3/);
+    await waitForText(page, 'dialog .notice', 'agent loses 1 of 3 tasks');
+    await rswarm('service rm pinned agent');
+  }),
+
+  'the output of inspect is loaded only for its tab': () => asAdmin(async (page) => {
+    const [response] = await Promise.all([page.waitForResponse(/api\/detail/), visit(page, 'node/n2')]);
+    assert.doesNotMatch(await response.text(), /Hostname:/);
+    await page.getByRole('link', { name: 'Configuration' }).click();
+    await waitForText(page, 'pre', /Hostname:\s+n2/);
+  }),
+
   'the Alerts screen shows what is firing and what is silenced': () => asAdmin(async (page) => {
     const silence = await rswarm('alert silence shop_db --comment', '<img src=x> planned');
     await createService('unplaced -d --constraint node.labels.none==1 rswarm/demo');

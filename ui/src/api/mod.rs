@@ -9,6 +9,7 @@ mod charts;
 mod configuration;
 mod detail;
 mod document;
+mod drain;
 mod jobs;
 mod kinds;
 mod listings;

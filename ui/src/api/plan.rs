@@ -4,7 +4,7 @@
 use super::actions::Action;
 use super::jobs::{arguments, format_command};
 use super::workloads::image;
-use super::{Api, Result, find_service, new_token, preview, stack};
+use super::{Api, Result, drain, find_service, new_token, preview, stack};
 use crate::deploy::Diagnostic;
 use crate::error::HttpError;
 use crate::live::lock;
@@ -127,6 +127,8 @@ impl Plan {
                     ..Default::default()
                 };
                 let result = self.simulate(client, What::UpdateNode(update)).await?;
+                let losses = if action == Drain { drain::warnings(&result.places) } else { Vec::new() };
+                self.warnings = [losses, std::mem::take(&mut self.warnings)].concat();
                 return Ok(Step::Simulated(
                     result.plan,
                     (action == Drain).then_some(Job::Drain(id, result.places)),
