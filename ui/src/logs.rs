@@ -75,7 +75,8 @@ pub(super) struct Search {
     limit: Option<u32>,
 }
 
-/// Streams the newest matching lines of all selected services, in the format of [`stream`].
+/// Streams the newest matching lines of all selected services, in the format of [`stream`]. Incomplete results end with
+/// a line of the kind `error`.
 pub(super) async fn search(
     State(mut connection): State<Connection>,
     Query(query): Query<Vec<(String, String)>>,
@@ -98,8 +99,15 @@ pub(super) async fn search(
     let lines = connection.client(None).control.search_logs(request).await?.into_inner();
     Ok(reply::stream(
         "application/x-ndjson",
-        lines.map(line).ready_chunks(LINES_MAX).map(|lines| lines.concat()),
+        lines.map(line_of_search).ready_chunks(LINES_MAX).map(|lines| lines.concat()),
     ))
+}
+
+fn line_of_search(found: Result<pb::LogLine, Status>) -> String {
+    match found {
+        Ok(found) => line(Ok(found)),
+        Err(status) => to_json(&(0, "", "", "error", failure_from_status(&status).to_string(), false)) + "\n",
+    }
 }
 
 fn line_of_file(line: Result<pb::LogLine, Status>) -> String {

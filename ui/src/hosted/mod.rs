@@ -27,6 +27,8 @@ use tonic::{Code, Status};
 
 /// Browsers accept a cookie with this prefix only from this very host, and not from services on sibling domains.
 const SESSION_COOKIE: &str = "__Host-rswarm";
+const NO_QUORUM: &str = "No manager with a quorum is reachable, so your access cannot be checked. Containers keep \
+    running. If this lasts, run `rswarm status` as root on a manager to see which managers to bring back.";
 
 /// Opens an anonymous connection to the daemon.
 pub type ConnectToApi = Arc<dyn Fn() -> io::Result<UnixStream> + Send + Sync>;
@@ -140,6 +142,7 @@ fn public_error(status: Status) -> HttpError {
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
         Code::InvalidArgument | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
         // These messages may name nodes.
+        Code::Unavailable => return HttpError::new(StatusCode::SERVICE_UNAVAILABLE, NO_QUORUM),
         _ => {
             let message =
                 "The cluster cannot check your access now. Try again, or run `rswarm status` on a manager.";

@@ -6,6 +6,8 @@ const RECONNECT_MS = 2000;
 
 export const cluster = {
   summary: null, problems: [], nodes: new Map(), services: new Map(), events: new Map(), version: '', isConnected: true,
+  // The server's explanation for a lost connection.
+  outage: null,
 };
 
 const MAPS = { node: cluster.nodes, service: cluster.services, event: cluster.events };
@@ -46,14 +48,15 @@ function connect() {
   source.onopen = () => {
     session.isExpired = false;
     if (cluster.version) onReconnect();
-    update(cluster, { isConnected: true });
+    update(cluster, { isConnected: true, outage: null });
   };
   source.onerror = () => {
     source.close();
     retryTimer = setTimeout(connect, RECONNECT_MS);
     update(cluster, { isConnected: false });
-    // An event source does not reveal why it failed. This detects an expired session.
-    signIn().catch(() => {});
+    // An event source does not reveal why it failed. This detects an expired session or a lost quorum.
+    signIn().then(() => null, ({ status, message }) => status === 503 && !cluster.isConnected ? message : null)
+      .then((outage) => update(cluster, { outage }));
   };
 }
 
@@ -62,8 +65,11 @@ function applyDelta({ type, set, gone }) {
   cluster.summary = set.cluster || cluster.summary;
   cluster.problems = set.problems || cluster.problems;
   for (const key of [...gone, ...Object.keys(set)]) {
-    const [kind, id] = key.split(/\/(.*)/);
-    if (set[key]) MAPS[kind]?.set(id, { id, ...set[key] });
-    else MAPS[kind]?.delete(id);
+    const slash = key.indexOf('/');
+    const map = slash > 0 && MAPS[key.slice(0, slash)];
+    if (!map) continue;
+    const id = key.slice(slash + 1);
+    if (set[key]) map.set(id, Object.assign(set[key], { id: set[key].id ?? id }));
+    else map.delete(id);
   }
 }

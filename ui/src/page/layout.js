@@ -71,6 +71,7 @@ function bannerView() {
   const { trouble: error, behind_s, leaderless_since_ms, cures: fixes } = cluster.summary || {};
   if (session.isExpired) return sessionNotice();
   if (!cluster.isConnected) {
+    if (cluster.outage) return notice('bad', h('b', {}, 'The cluster is unavailable. '), message(cluster.outage), ' You are seeing the last known state.');
     return notice('bad', h('b', {}, 'Connection lost. '), 'You are seeing the last known state. ',
       session.isHosted ? 'Reconnecting…' : message('Check that `rswarm ui` is still running.'));
   }

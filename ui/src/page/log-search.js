@@ -74,7 +74,7 @@ function results(search) {
   const stream = useLogStream([state.url, state.submissions, session.namespace].join(), () => Object.assign(new LogStream('/api/logs/search', params),
     // The browser's regular expressions backtrack, so one from a shared URL could freeze the page.
     { highlight: search.regex && /[*+?{(]/.test(search.grep) ? null : compilePattern(search.grep, search.regex, search.case ? '' : 'i') }));
-  const progress = !stream.isDone ? ' so far…' : stream.isClosed || stream.error ? '; the search did not finish'
+  const progress = !stream.isDone ? ' so far…' : stream.isClosed || stream.error ? '; the search is incomplete'
     : stream.received >= MATCHES_MAX && '; narrow the search to see the rest';
   return [
     card({ style: 'logs' },

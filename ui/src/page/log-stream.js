@@ -1,7 +1,7 @@
 // A bounded buffer of log lines from the server, merged by time.
 import { requestStream, sleep, withQuery } from './api.js';
 import { redraw, update } from './dom.js';
-import { now } from './format.js';
+import { capitalize, now } from './format.js';
 
 const LINES_MAX = 50_000;
 const KEY_CHARS = 1000;
@@ -57,7 +57,11 @@ export class LogStream {
       const { signal } = this.connection;
       const resume = this.resumedAt > 0 && { tail: 0, since: Math.floor(this.resumedAt) };
       try {
-        for await (const batch of requestStream(withQuery(path, { ...params, ...resume }), { signal })) this.add(batch);
+        for await (const batch of requestStream(withQuery(path, { ...params, ...resume }), { signal })) {
+          const failure = batch.at(-1)?.[3] === 'error' && batch.pop();
+          this.add(batch);
+          if (failure) throw new Error(capitalize(failure[4]));
+        }
       } catch (error) {
         if (!signal.aborted) update(this, { error });
       }
