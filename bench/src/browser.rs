@@ -71,6 +71,8 @@ impl Browser {
             "--lang=en-US",
         ]);
         command.args(["--disable-background-networking", "--disable-component-update", "--disable-sync"]);
+        // Even a headless browser loads the address bar's popups, which takes a second of CPU time from the first screen.
+        command.arg("--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup");
         command.arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1").arg("about:blank");
         // D-Bus belongs to the host, and a headless browser does not need it.
         command.env("DBUS_SESSION_BUS_ADDRESS", "disabled:").env("DBUS_SYSTEM_BUS_ADDRESS", "disabled:");
