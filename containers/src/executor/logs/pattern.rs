@@ -1,9 +1,13 @@
 //! Search patterns, and their application to lines that arrive in fragments.
 
+use memchr::memchr;
 use regex_automata::Input;
 use regex_automata::meta::Regex;
 use regex_syntax::hir::{Class, ClassBytes, ClassBytesRange, ClassUnicode, ClassUnicodeRange, Hir, HirKind};
+use std::borrow::Cow;
 
+/// The first byte of an ANSI escape sequence.
+pub(super) const ESCAPE: u8 = 0x1b;
 const PATTERN_BYTES_MAX: usize = 1024;
 const COMPILED_BYTES_MAX: usize = 4 << 20;
 /// Bounds the recursion of the compiler and of [`relax`].
@@ -51,14 +55,46 @@ impl LogPattern {
         Ok(Self { exact: compile(&hir)?, prefilter: compile(&relax(&hir))? })
     }
 
-    /// An offset in the first record of `records` that may match, or that of its newline.
+    /// An offset in the first record of `records` that may match, or that of its newline. The records must not contain
+    /// escape sequences.
     pub(super) fn find_candidate(&self, records: &[u8]) -> Option<usize> {
         self.prefilter.search_half(&Input::new(records)).map(|found| found.offset())
     }
 
     pub(super) fn is_match(&self, line: &[u8]) -> bool {
+        let line = strip_escapes(line);
         // A container with a terminal ends its lines with CRLF.
-        self.exact.is_match(line.strip_suffix(b"\r").unwrap_or(line))
+        self.exact.is_match(line.strip_suffix(b"\r").unwrap_or(&line))
+    }
+}
+
+/// Removes colors and other escape sequences (ECMA-48), which a reader does not see.
+fn strip_escapes(mut rest: &[u8]) -> Cow<'_, [u8]> {
+    let mut text = Vec::new();
+    while let Some(at) = memchr(ESCAPE, rest) {
+        text.reserve(rest.len());
+        text.extend_from_slice(&rest[..at]);
+        rest = skip_sequence(&rest[at + 1..]);
+    }
+    if text.is_empty() {
+        return Cow::Borrowed(rest);
+    }
+    text.extend_from_slice(rest);
+    Cow::Owned(text)
+}
+
+/// Skips the part of a sequence that follows [`ESCAPE`].
+fn skip_sequence(bytes: &[u8]) -> &[u8] {
+    let (rest, parameters, terminators) = match bytes {
+        // CSI, such as a color.
+        [b'[', rest @ ..] => (rest, b' '..=b'?', b'@'..=b'~'),
+        // OSC, such as a hyperlink, ends with BEL or with another sequence.
+        [b']', rest @ ..] => (rest, b' '..=u8::MAX, 0x07..=0x07),
+        _ => (bytes, b' '..=b'/', b'0'..=b'~'),
+    };
+    match &rest[rest.iter().take_while(|byte| parameters.contains(*byte)).count()..] {
+        [last, rest @ ..] if terminators.contains(last) => rest,
+        rest => rest,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Searches a container's log. Like grep, it runs the pattern over whole blocks, and parses only the records around
 //! a match.
 
-use super::pattern::{LineFilter, LogPattern, MatchedLine};
+use super::pattern::{ESCAPE, LineFilter, LogPattern, MatchedLine};
 use super::{FileReader, LINE_MAX, LogEntry, LogReader, LogStream, OpenLogFile, Record, try_open_log_files};
 use crate::rfc3339::parse_nanos;
 use memchr::{memchr, memmem, memrchr};
@@ -85,8 +85,12 @@ impl Search<'_> {
     fn scan_block(&mut self, mut records: &[u8]) -> io::Result<()> {
         // A match can span the fragments of a long line, which the prefilter would miss.
         let can_skip = !self.filter.has_unfinished_line() && !may_contain_fragment(records);
+        // It would also miss text that an escape sequence splits, so each record with one is a candidate.
+        let mut escape = memchr(ESCAPE, records);
         while !records.is_empty() {
-            let candidate = if can_skip { self.filter.pattern.find_candidate(records) } else { Some(0) };
+            let plain = &records[..escape.unwrap_or(records.len())];
+            let candidate =
+                if can_skip { self.filter.pattern.find_candidate(plain).or(escape) } else { Some(0) };
             let Some(at) = candidate else { break };
             let Some(length) = memchr(b'\n', &records[at..]) else { break };
             let start = memrchr(b'\n', &records[..at]).map_or(0, |before| before + 1);
@@ -97,7 +101,9 @@ impl Search<'_> {
             {
                 self.emit(line)?;
             }
-            records = &records[at + length + 1..];
+            let end = at + length + 1;
+            records = &records[end..];
+            escape = escape.and_then(|at| at.checked_sub(end).or_else(|| memchr(ESCAPE, records)));
         }
         Ok(())
     }
@@ -176,6 +182,25 @@ mod tests {
             assert!(search(&log, query(pattern)) == expected, "{pattern}");
         }
         assert_eq!(search(&log, query("^ab$")).len(), 500);
+    }
+
+    #[test]
+    fn escape_sequences_are_printed_but_not_matched() {
+        let texts = [
+            "ERROR red",
+            "\x1b[1;31mERROR\x1b[0m red",
+            "ERROR\x1b(B\x1b[m red\x1b[K\r",
+            "\x1b]8;;file:///31\x1b\\ERROR\x1b]8;;\x07 red",
+            "ERROR red\x1b[31",
+            "ERROR red\x1b",
+            "ERROR red",
+        ];
+        let log =
+            texts.map(|text| record(1, "stdout F other") + &record(1, &format!("stdout F {text}"))).concat();
+        assert_eq!(search(&log, query("^ERROR red$")), texts);
+        assert!(search(&log, query("31")).is_empty());
+        let fragments = record(1, "stdout P a\x1b[3") + &record(2, "stdout F 1mb");
+        assert_eq!(search(&fragments, query("ab")), ["a\x1b[31mb"]);
     }
 
     #[test]
