@@ -3,6 +3,7 @@
 //! Handlers therefore need not know whether they run on the leader, and commands work on every manager.
 
 mod from_worker;
+mod older_leader;
 mod options;
 
 use super::access::{IDENTITY_HEADER, Peer, encode_identity};
@@ -304,7 +305,7 @@ async fn forward_to_leader(
                 Ok(response) if is_unavailable(&response) && call.can_retry(finder, begun) => {
                     "leadership has just changed".into()
                 }
-                Ok(response) => return ForwardResult::Responded(response),
+                Ok(response) => return ForwardResult::Responded(older_leader::explain(response)),
                 Err(error) => super::dial::root_cause(&error),
             },
             () = replaced => "it is unresponsive".into(),
