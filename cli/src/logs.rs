@@ -1,10 +1,12 @@
 //! `rswarm logs -f web`, `rswarm logs --grep timeout --stack shop`
 
+use crate::service::log_stream::{self, Query};
 use crate::service::logs::LogOptions;
 use crate::stack::short_names;
-use crate::{Context, IntoMessage as _, failure_from_status, pb};
+use crate::{Context, failure_from_status, pb};
 use anyhow::{Context as _, Result};
 use clap::builder::NonEmptyStringValueParser;
+use futures_util::TryStreamExt as _;
 use rswarm_control::model::split_container_name;
 use std::io::Write as _;
 
@@ -43,10 +45,11 @@ impl Logs {
         if self.grep.is_none() && self.stack.is_none() && self.label.is_empty() {
             return self.options.print_all(cx, of.as_slice()).await;
         }
-        let response = client.control.search_logs(self.search_request(of.as_deref())?).await;
-        let mut lines = response.into_message().context("cannot search the logs")?;
+        let response = log_stream::open(client, Query::Search(self.search_request(of.as_deref())?)).await;
+        let mut lines =
+            response.map_err(|status| failure_from_status(&status)).context("cannot search the logs")?;
         let (mut printer, mut has_matches) = (self.options.printer(), false);
-        while let Some(line) = lines.message().await.map_err(|status| failure_from_status(&status))? {
+        while let Some(line) = lines.try_next().await.map_err(|status| failure_from_status(&status))? {
             has_matches |= line.note.is_empty();
             // A pipe must receive all matches.
             printer.push(cx, pb::LogLine { stderr: false, ..line })?;

@@ -1,5 +1,6 @@
 //! `rswarm service logs -f web`
 
+use super::log_stream::{self, Query};
 use crate::context::{Color, Context};
 use crate::local_tasks;
 use crate::output::units::{format_rfc3339, now_ms, parse_time_ms};
@@ -103,8 +104,8 @@ impl LogOptions {
         for of in of {
             let request = pb::LogsRequest { of: self.container.select_in(of), ..request.clone() };
             let what = move || format!("cannot read the logs of `{of}`");
-            let stream = match client.control.logs(request.clone()).await {
-                Ok(stream) => stream.into_inner().boxed(),
+            let stream = match log_stream::open(client.clone(), Query::Read(request.clone())).await {
+                Ok(stream) => stream,
                 Err(status) if local_tasks::is_without_leader(&status) => {
                     let lines = local_tasks::logs(&mut client, &request).await.with_context(what)?;
                     lines.ok_or_else(|| failure_from_status(&status)).with_context(what)?

@@ -14,6 +14,7 @@ pub mod health;
 pub mod hostnames;
 pub mod http_flags;
 pub mod inspect;
+pub(crate) mod log_stream;
 pub mod logs;
 pub mod ls;
 pub mod placement;

@@ -2,10 +2,65 @@
 
 use crate::sandbox::{CommandOutput, Node, Sandbox, cluster};
 use std::fs::{self, File};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 fn run(node: &Node<'_>, line: &str) -> CommandOutput {
     node.rswarm(&Vec::from_iter(line.split(' ')))
+}
+
+/// A command that follows logs until it is dropped.
+struct Follower(Child);
+
+impl Follower {
+    fn start(node: &Node<'_>, line: &str, out: File, err: File) -> Self {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_rswarm"));
+        command.args(line.split(' ')).args(["--raw", "-f"]).env("RSWARM_SOCKET", node.socket());
+        Self(command.stdin(Stdio::null()).stdout(out).stderr(err).spawn().expect("the binary runs"))
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn a_followed_log_continues_after_the_leader_or_the_local_daemon_stops() {
+    let Some(sandbox) = Sandbox::open() else { return };
+    let mut nodes = cluster(&sandbox, 3, 0);
+    let placement = format!("--constraint node.id=={}", nodes[2].node_id());
+    run(&nodes[0], &format!("service create --name web {placement} rswarm/demo --print-every 20ms"))
+        .success();
+    let commands = ["service logs web", "logs web.1 --tail=2", "logs --grep=line --tail=0"];
+    let path = |command: &str, stream: &str| sandbox.path(&format!("{command}.{stream}"));
+    let _followers = commands.map(|command| {
+        let [out, err] = ["out", "err"].map(|stream| File::create(path(command, stream)).expect("a file"));
+        Follower::start(&nodes[1], command, out, err)
+    });
+    let read = |command: &str, stream: &str| fs::read_to_string(path(command, stream)).expect("the output");
+    let numbers = |command: &str| -> Vec<u32> {
+        let text = read(command, "out");
+        text.lines().filter_map(|it| it.strip_prefix("line ")?.split_once(' ')?.0.parse().ok()).collect()
+    };
+    let check = |node: &Node<'_>, outages: usize| {
+        for command in commands {
+            node.until("it has reconnected", |_| {
+                read(command, "err").matches("reconnected").count() >= outages
+            });
+            let count = numbers(command).len();
+            node.until("more lines arrive", |_| numbers(command).len() > count + 5);
+            let all = numbers(command);
+            assert!(all.windows(2).all(|it| it[0] + 1 == it[1]), "{command}: {all:?}");
+        }
+    };
+    check(&nodes[2], 0);
+    nodes[0].stop();
+    check(&nodes[2], 1);
+    nodes[1].stop();
+    nodes[1].start();
+    check(&nodes[2], 2);
 }
 
 #[test]
@@ -16,12 +71,9 @@ fn a_followed_log_resumes_after_a_daemon_restart_and_fails_if_its_node_never_ret
     run(manager, "service create --name web --constraint node.role==worker rswarm/demo --print-every 20ms")
         .success();
     let names = ["plain", "search"];
-    // The commands exit with the manager's daemon at the latest.
     let followers = [(names[0], "--tail=all"), (names[1], "--grep=line")].map(|(name, option)| {
         let output = File::create(sandbox.path(name)).expect("a file");
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rswarm"));
-        command.args(["logs", "--raw", "-f", "web.1", option]).env("RSWARM_SOCKET", manager.socket());
-        command.stdin(Stdio::null()).stdout(output.try_clone().expect("a file")).stderr(output).spawn()
+        Follower::start(manager, &format!("logs web.1 {option}"), output.try_clone().expect("a file"), output)
     });
     let output = |name: &str| fs::read_to_string(sandbox.path(name)).expect("the output");
     let wait_for = |what: &str, condition: fn(&str) -> bool| {
@@ -37,8 +89,8 @@ fn a_followed_log_resumes_after_a_daemon_restart_and_fails_if_its_node_never_ret
     run(manager, &format!("node rm --force {id}")).success();
     run(manager, "service rm web").success();
     wait_for("the loss is reported", |text| text.contains("incomplete"));
-    for (name, follower) in names.into_iter().zip(followers) {
-        let status = follower.and_then(|mut it| it.wait()).expect("the binary runs");
+    for (name, mut follower) in names.into_iter().zip(followers) {
+        let status = follower.0.wait().expect("the binary runs");
         let text = output(name);
         assert_eq!(status.code(), Some(1), "{text}");
         let numbers = text.lines().filter_map(|it| it.strip_prefix("line ")?.split(' ').next());
