@@ -1,7 +1,7 @@
 //! Admits the commands that manage the receivers and silences of alerts.
 
 use super::validate::{self, invalid};
-use super::{AdmissionResult, Rejection, RequestResult, has_level};
+use super::{AdmissionResult, Rejection, RequestResult, has_level, objects_by_owner};
 use crate::access::{Action, Caller};
 use crate::level;
 use crate::lookup::name_hint;
@@ -203,8 +203,16 @@ fn check_object(state: &State, silence: &AlertSilence) -> Result<(), Rejection> 
     match namespace.as_str() {
         _ if name.is_empty() => Ok(()),
         "" if is_namespaced || is_global => Ok(()),
-        "" => Err(Rejection::NotFound(format!("no node, service or other object is named {shown}"))),
         _ if is_namespaced && namespace_of(name) == namespace => Ok(()),
+        _ if ["", namespace_of(name)].contains(&namespace.as_str())
+            && objects_by_owner(state).contains_key(name) =>
+        {
+            invalid(format!(
+                "{shown} is a stack, and a silence applies to one object or to a namespace\nhelp: silence each of its \
+                 services; `rswarm stack services {shown}` lists them"
+            ))
+        }
+        "" => Err(Rejection::NotFound(format!("no node, service or other object is named {shown}"))),
         _ => Err(Rejection::NotFound(format!(
             "namespace {namespace} has no object named {shown}\nhelp: for a node, use --namespace '*'"
         ))),

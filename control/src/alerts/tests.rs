@@ -317,3 +317,14 @@ fn a_slow_crash_loop_resolves_only_once_a_task_is_stable_or_its_service_is_gone(
     world.testbed.submit(&Request::RemoveService { service: "web".into() }).unwrap();
     assert_eq!(observe(&mut world, 15), ["web resolved"]);
 }
+
+#[test]
+fn silencing_a_stack_points_to_its_services() {
+    let (mut testbed, mut web) = (testbed(), spec("app_web", 1));
+    web.labels.insert(crate::model::STACK_LABEL.into(), "app".into());
+    testbed.service(web);
+    for namespace in ["", "default"] {
+        let message = testbed.message(&silence(namespace, "app", ""));
+        assert!(message.contains("app is a stack"), "{message}");
+    }
+}
