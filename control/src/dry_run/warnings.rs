@@ -1,7 +1,7 @@
 //! The warnings that would come with the response to a request.
 
 use super::simulation::Simulation;
-use crate::admission::{Request, admit, find_release, rollback_warnings, set_warnings};
+use crate::admission::{Request, admit, find_release, find_service, rollback_warnings, set_warnings};
 use crate::model::{Availability, Task};
 use crate::orchestrator::is_held_by_budget;
 use crate::service_warnings;
@@ -26,7 +26,7 @@ pub fn request_warnings(state: &State, request: &Request, now: Timestamp) -> Vec
         requested.cron_jobs().filter(|job| state.cron_job(&job.name).is_none_or(|it| it.job != job.job));
     let of_jobs =
         changed_jobs.flat_map(|job| crate::namespaces::warnings(&requested, &job.placeholder_service()));
-    stack_warnings(state, &requested, request)
+    deployment_warnings(state, &requested, request)
         .into_iter()
         .chain(of_services)
         .chain(of_jobs)
@@ -62,19 +62,23 @@ fn drain_warnings(before: &State, requested: &State, now: Timestamp) -> Vec<Stri
         .collect()
 }
 
-fn stack_warnings(before: &State, requested: &State, request: &Request) -> Vec<String> {
+fn deployment_warnings(before: &State, requested: &State, request: &Request) -> Vec<String> {
     let (set, mut warnings) = match request {
         Request::By { request, .. } | Request::WithData { request, .. } => {
-            return stack_warnings(before, requested, request);
+            return deployment_warnings(before, requested, request);
         }
         Request::ApplySet(set) => (set, set_warnings(requested, set)),
         Request::RollbackSet { owner, to } => {
             let Ok(release) = find_release(before, owner, *to) else { return Vec::new() };
             (&release.set, rollback_warnings(before, requested, &release.set))
         }
+        Request::RollbackService { service, .. } => {
+            let Ok(service) = find_service(requested, service) else { return Vec::new() };
+            return switch_warnings(before, None, service.desired_spec());
+        }
         _ => return Vec::new(),
     };
-    warnings.extend(set.services.iter().flat_map(|it| switch_warnings(before, &it.spec)));
+    warnings.extend(set.services.iter().flat_map(|it| switch_warnings(before, Some(set), &it.spec)));
     warnings
 }
 

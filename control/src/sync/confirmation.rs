@@ -131,8 +131,7 @@ fn describe_switch(state: &State, sync: &GitSync, commit: &Commit) -> Option<Str
         needs_stack(sync, &it.name, &commit.id)
             && conflicting_claim(state, sync, &it.name, &it.path).is_none()
     });
-    let mut services = sources.filter_map(|it| it.set.as_ref()).flat_map(|set| &set.services);
-    services.find_map(|it| describe_renamed_volume(state, &it.spec))
+    sources.filter_map(|it| it.set.as_ref()).find_map(|set| describe_renamed_volume(state, set))
 }
 
 fn volume_name(mount: &Mount) -> Option<&str> {

@@ -1,57 +1,138 @@
 //! Finds the mounts at which a deployment replaces one volume with another, as renaming a volume's key does.
 
-use crate::model::{Mount, ServiceSpec, Upload, VolumeState, local_name};
+use crate::model::{Declaration, DeclaredSet, Mount, ServiceSpec, Upload, VolumeState, local_name};
 use crate::state::State;
+use std::fmt;
+use std::path::Path;
 
-/// Warnings about the data that a service or cron job in `state` leaves behind if it gets `spec`.
-pub fn switch_warnings(state: &State, spec: &ServiceSpec) -> Vec<String> {
+/// Warnings about the data that a service or cron job in `state` leaves behind if it gets `spec`, as part of `set` or
+/// by itself.
+pub fn switch_warnings(state: &State, set: Option<&DeclaredSet>, spec: &ServiceSpec) -> Vec<String> {
     let warning = |switch: Switch<'_>| {
-        let Switch { old, new, target } = switch;
-        let fix = if switch.is_rename(state) { format!("; {}", switch.fix()) } else { String::new() };
+        let Switch { writer, old, new, target } = switch;
+        let writer = if writer == spec.name { "it" } else { writer };
+        // The fix is a change to a Compose file.
+        let has_fix = set.is_some() && switch.starts_empty(state);
+        let fix = if has_fix { format!("; {}", switch.fix()) } else { String::new() };
         format!(
-            "{} now mounts volume {new} at {target}; files that it wrote there earlier remain in volume {old}{fix}",
+            "{} now mounts {new} at {target}; files that {writer} wrote there earlier remain in {old}{fix}",
             spec.name
         )
     };
-    switches(state, spec).into_iter().map(warning).collect()
+    switches(state, set, spec).into_iter().map(warning).collect()
 }
 
-/// Describes the first volume that `spec` replaces with an empty one.
-pub(crate) fn describe_renamed_volume(state: &State, spec: &ServiceSpec) -> Option<String> {
-    let switch = switches(state, spec).into_iter().find(|it| it.is_rename(state))?;
-    let Switch { old, new, .. } = switch;
-    Some(format!("replaces volume {old} of {} with {new}, which starts empty; {}", spec.name, switch.fix()))
+/// Describes the first volume that `set` replaces with an empty one.
+pub(crate) fn describe_renamed_volume(state: &State, set: &DeclaredSet) -> Option<String> {
+    let mut all = set.services.iter().flat_map(|it| switches(state, Some(set), &it.spec));
+    let switch = all.find(|it| it.starts_empty(state))?;
+    let Switch { writer, old, new, .. } = switch;
+    Some(format!("replaces {old} of {writer} with {new}, which starts empty; {}", switch.fix()))
 }
 
 struct Switch<'a> {
-    old: &'a str,
-    new: &'a str,
+    /// The service or cron job that had the old volume.
+    writer: &'a str,
+    old: Source<'a>,
+    new: Source<'a>,
     target: &'a str,
 }
 
 impl Switch<'_> {
-    /// Whether both volumes have names that users chose, and the new one has no known data.
-    fn is_rename(&self, state: &State) -> bool {
-        [self.old, self.new].iter().all(|name| !Upload::is_volume(name) && !name.starts_with('/'))
-            && state.volume(self.new).is_none_or(|it| it.state == VolumeState::Unplaced)
-            && !state.volumes().any(|(_, names)| names.contains(self.new))
+    /// Whether neither volume stands for a directory, and the new one has no known data.
+    fn starts_empty(&self, state: &State) -> bool {
+        let is_directory = |name: &str| Upload::is_volume(name) || name.starts_with('/');
+        let has_data = |name: &str| {
+            state.volume(name).is_some_and(|it| it.state != VolumeState::Unplaced)
+                || state.volumes().any(|(_, names)| names.contains(name))
+        };
+        !matches!(self.old, Source::Named(name) if is_directory(name))
+            && !matches!(self.new, Source::Named(name) if is_directory(name) || has_data(name))
     }
 
     fn fix(&self) -> String {
-        format!("to keep the data, give the new volume `name: {}`", local_name(self.old))
+        match (self.old, self.new) {
+            (Source::Named(old), Source::Named(_)) => {
+                format!("to keep the data, give the new volume `name: {}`", local_name(old))
+            }
+            (Source::Named(_), Source::Anonymous) => "to keep the data, mount the old volume".into(),
+            (Source::Anonymous, _) => {
+                "to keep the data, copy it with `rswarm volume export` and `import`".into()
+            }
+        }
     }
 }
 
-fn switches<'a>(state: &'a State, after: &'a ServiceSpec) -> Vec<Switch<'a>> {
-    let before = state.service_by_name(&after.name).map(|it| it.desired_spec());
-    let Some(before) = before.or_else(|| state.cron_job(&after.name).map(|it| &it.job)) else {
-        return Vec::new();
+#[derive(Clone, Copy, PartialEq)]
+enum Source<'a> {
+    Named(&'a str),
+    Anonymous,
+}
+
+impl fmt::Display for Source<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Named(name) => write!(f, "volume {name}"),
+            Self::Anonymous => f.write_str("an anonymous volume"),
+        }
+    }
+}
+
+fn switches<'a>(state: &'a State, set: Option<&DeclaredSet>, after: &'a ServiceSpec) -> Vec<Switch<'a>> {
+    if let Some(service) = state.service_by_name(&after.name) {
+        return compare(service.desired_spec(), after, is_compose(&service.declaration));
+    }
+    if let Some(cron) = state.cron_job(&after.name) {
+        return compare(&cron.job, after, false);
+    }
+    let Some(set) = set.filter(|_| local_volumes(after).next().is_some()) else { return Vec::new() };
+    // A new service may be one that the set no longer declares, under another name.
+    let is_dropped = |name: &str, declaration: &Option<Declaration>| {
+        declaration.as_ref().is_some_and(|it| it.is_owned_by(&set.owner))
+            && !set.keep.contains(name)
+            && set.services.iter().all(|it| it.spec.name != name)
     };
-    let switch = |mount: &'a Mount| {
-        let (old, target) = (mount.local_volume_name()?, mount.target());
-        let mounted = || after.task.mounts().filter_map(|it| Some((it.local_volume_name()?, it.target())));
-        let (new, _) = mounted().find(|(_, at)| *at == target)?;
-        mounted().all(|(name, _)| name != old).then_some(Switch { old, new, target })
+    let services =
+        state.services().filter(|it| it.run_of.is_none() && is_dropped(&it.spec.name, &it.declaration));
+    let jobs = state.cron_jobs().filter(|it| is_dropped(&it.name, &it.declaration));
+    services
+        .flat_map(|it| compare(it.desired_spec(), after, is_compose(&it.declaration)))
+        .chain(jobs.flat_map(|it| compare(&it.job, after, false)))
+        .filter(|switch| {
+            switch.starts_empty(state) && !set.services.iter().any(|it| mounts_named(&it.spec, switch.old))
+        })
+        .collect()
+}
+
+fn compare<'a>(before: &'a ServiceSpec, after: &'a ServiceSpec, keeps_anonymous: bool) -> Vec<Switch<'a>> {
+    let switch = |(old, target): (Source<'a>, &'a str)| {
+        let (new, _) = local_volumes(after).find(|(_, at)| Path::new(at) == Path::new(target))?;
+        let is_left_behind = match old {
+            Source::Named(_) => !mounts_named(after, old),
+            Source::Anonymous => keeps_anonymous && (new != old || before.name != after.name),
+        };
+        is_left_behind.then_some(Switch { writer: &before.name, old, new, target })
     };
-    before.task.mounts().filter_map(switch).collect()
+    local_volumes(before).filter_map(switch).collect()
+}
+
+/// Only the anonymous volumes of a Compose project outlive their tasks.
+fn is_compose(declaration: &Option<Declaration>) -> bool {
+    declaration.as_ref().is_some_and(|it| it.compose.is_some())
+}
+
+fn mounts_named(spec: &ServiceSpec, source: Source<'_>) -> bool {
+    spec.task.volumes().any(|name| Source::Named(name) == source)
+}
+
+/// The volumes whose files exist only on the task's node, with their targets.
+fn local_volumes(service: &ServiceSpec) -> impl Iterator<Item = (Source<'_>, &str)> {
+    service.task.mounts().filter_map(|mount| match mount {
+        Mount::Volume { source, spec, read_only: false, upload: None, .. }
+            if source.is_empty() && spec.options.is_empty() =>
+        {
+            Some((Source::Anonymous, mount.target()))
+        }
+        _ => Some((Source::Named(mount.local_volume_name()?), mount.target())),
+    })
 }

@@ -35,6 +35,7 @@ mod vocabulary;
 mod volume_deletion;
 mod volume_histories;
 mod volume_scripts;
+mod volume_switches;
 mod why;
 mod world;
 mod world_volumes;

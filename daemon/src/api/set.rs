@@ -173,12 +173,12 @@ pub(super) fn apply_set_response(
         if let Some(service) = after.service_by_name(&outcome.name).filter(|_| outcome.kind == "service") {
             (object.version, object.revision) = (commit.version(service), service.revision);
             response.warnings.extend(service_warnings(after, service.id));
-            response.warnings.extend(volumes::switch_warnings(before, service.desired_spec()));
+            response.warnings.extend(volumes::switch_warnings(before, Some(set), service.desired_spec()));
         }
         if outcome.kind == "cron job" {
             response.warnings.extend(cron_job_warnings(after, &outcome.name));
             let job = after.cron_job(&outcome.name).into_iter();
-            response.warnings.extend(job.flat_map(|it| volumes::switch_warnings(before, &it.job)));
+            response.warnings.extend(job.flat_map(|it| volumes::switch_warnings(before, Some(set), &it.job)));
         }
         response.objects.push(object);
     }

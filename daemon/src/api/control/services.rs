@@ -89,14 +89,13 @@ impl Control {
         let repeated = is_repeated(&state, request_id);
         let before = find_service(&state, &service).map_err(rejected)?;
         let operation = AdmissionRequest::RollbackService { service: before.id.to_string(), to: version(to) };
-        let (_, state, commit) =
+        let (_, after, commit) =
             self.commit(request_id, with_author(author, operation.with_abandon_data(abandon_data))).await?;
-        Ok(Response::new(update_service_response(
-            (&state, commit),
-            &before,
-            repeated,
-            service_warnings(&*self.unrestricted_state()?, before.id),
-        )))
+        let mut warnings = service_warnings(&*self.unrestricted_state()?, before.id);
+        if let Some(service) = after.service(before.id) {
+            warnings.extend(volumes::switch_warnings(&state, None, service.desired_spec()));
+        }
+        Ok(Response::new(update_service_response((&after, commit), &before, repeated, warnings)))
     }
 
     pub(super) async fn handle_pause_update(
