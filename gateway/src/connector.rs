@@ -6,6 +6,7 @@
 use crate::daemon_protocol::{ConnectRequest, REACHED, UNREACHABLE, receive_response, send_request};
 use crate::departure::{ActiveTasks, TaskStream};
 use crate::socket_pool::SocketPool;
+use crate::stream::Stream;
 use crate::table::{Table, Task};
 use rswarm_routes::Protocol;
 use std::collections::BTreeSet;
@@ -14,7 +15,6 @@ use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -92,11 +92,6 @@ impl UpstreamStream {
         Ok(Self { stream: Box::new(wrap(socket)), is_relayed: false })
     }
 }
-
-/// A bidirectional byte stream.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 impl Connector {
     /// Connects to a task.

@@ -2,6 +2,7 @@
 //! it is unaffected. A task on a lost node does not, so its requests fail sooner than the daemon restart timeout.
 
 use crate::coalesce;
+use crate::stream::Stream;
 use crate::table::{Table, Task};
 use crate::when_woken::poll_when_woken;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl, set_tcp_user_timeout};
@@ -63,6 +64,12 @@ impl TaskStream {
             set_tcp_keepidle(&self.socket, PROBE_INTERVAL)?;
         }
         polled
+    }
+}
+
+impl Stream for TaskStream {
+    fn tcp_socket(&self) -> Option<&TcpStream> {
+        Some(&self.socket)
     }
 }
 

@@ -99,7 +99,13 @@ impl<'a> Exchange<'a> {
             upgrade.accept(&mut response, protocol);
             // An HTTP/2 connection is not idle while one of its streams is a tunnel.
             let busy = upgrade.is_stream.then(|| self.client.activity.begin());
-            tunnel::open(upgrade.client_side, task_side, (guard, self.client.permit.clone(), busy));
+            let connection = (!upgrade.is_stream).then(|| self.client.activity.clone());
+            tunnel::open(
+                upgrade.client_side,
+                task_side,
+                connection,
+                (guard, self.client.permit.clone(), busy),
+            );
             response
         } else {
             forward_response(response, guard)

@@ -34,6 +34,7 @@ mod passwords;
 mod proxy_protocol;
 mod request_line;
 mod socket_pool;
+mod stream;
 pub mod table;
 mod tasks;
 mod timeouts;

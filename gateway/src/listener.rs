@@ -8,13 +8,14 @@ use crate::dispatch::Client;
 use crate::gateway::Gateway;
 use crate::origin::ConnectionInfo;
 use crate::proxy_protocol::PeekedStream;
+use crate::stream::Stream;
 use crate::timeouts::{ConnectionActivity, HEADER_BYTES_MAX, MonitoredStream};
 use crate::tls::TlsAcceptor;
 use crate::when_woken::poll_when_woken;
 use crate::workers::Workers;
 use anyhow::{Context as _, Result};
 use http::header::UPGRADE;
-use http::{Method, Request};
+use http::{Method, Request, Version};
 use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
@@ -26,7 +27,6 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -36,9 +36,11 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of concurrent requests on one connection.
 const STREAMS_MAX: u32 = 128;
-/// The HTTP/2 receive window, and the send buffer of each response. Together with the header limit, they bound the
-/// memory use of a connection.
+/// The HTTP/2 receive window of a stream, which limits an upload to this much per round trip.
 pub(crate) const RECEIVE_WINDOW_BYTES: u32 = 1 << 20;
+/// The receive window that all streams share. It is larger, so that a stalled upload leaves room for the others.
+const CONNECTION_WINDOW_BYTES: u32 = 4 * RECEIVE_WINDOW_BYTES;
+/// The send buffer of each response. With the windows and the header limit, it bounds the memory use of a connection.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// How long a gateway that is shutting down waits for a new connection's first request. Kept short, because the
 /// gateway no longer receives table updates.
@@ -197,7 +199,7 @@ impl Gateway {
 
     async fn serve_http<S>(self: Arc<Self>, stream: S, is_http2: bool, accepted: AcceptedConnection)
     where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        S: Stream + 'static,
     {
         let AcceptedConnection { address, port, is_tls, server_name, permit, closing } = accepted;
         let activity = ConnectionActivity::new(self.timeouts, is_http2);
@@ -213,6 +215,10 @@ impl Gateway {
             for _ in 0..usize::from(may_upgrade) + usize::from(!request.body().is_end_stream()) {
                 client.activity.begin_body();
             }
+            // Without chunked encoding, only a reset distinguishes a truncated response from a complete one.
+            if request.version() == Version::HTTP_10 {
+                client.activity.reset_unless_shut_down();
+            }
             // Both are large, and would be copied at each step from here to the task.
             let request = Box::new(request);
             Box::pin(async move {
@@ -226,7 +232,7 @@ impl Gateway {
             builder.timer(TokioTimer::new());
             builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEADER_BYTES_MAX as u32);
             builder
-                .initial_connection_window_size(RECEIVE_WINDOW_BYTES)
+                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
                 .initial_stream_window_size(RECEIVE_WINDOW_BYTES);
             builder.max_send_buf_size(SEND_BUFFER_BYTES).enable_connect_protocol();
             let stream = CorkedStream::new(stream);

@@ -2,6 +2,7 @@
 //! which has the client's address.
 
 use crate::coalesce;
+use crate::stream::Stream;
 use bytes::{Buf as _, BytesMut};
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -142,6 +143,12 @@ impl PeekedStream {
                 }
             }
         }
+    }
+}
+
+impl Stream for PeekedStream {
+    fn tcp_socket(&self) -> Option<&TcpStream> {
+        Some(&self.stream)
     }
 }
 

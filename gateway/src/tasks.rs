@@ -2,8 +2,9 @@
 //! because the task might be about to close an older connection.
 
 use crate::body::Body;
-use crate::connector::{Connector, Stream, UpstreamStream, UpstreamTarget};
+use crate::connector::{Connector, UpstreamStream, UpstreamTarget};
 use crate::meter::lock;
+use crate::stream::Stream;
 use crate::{upstream_tls, workers};
 use http::{Request, Response};
 use hyper::body::Incoming;

@@ -1,6 +1,7 @@
 //! Timeouts for client connections. They limit inactivity, not a request's duration: a slow link is not an attack.
 
 use crate::request_line::RequestLine;
+use crate::stream::Stream;
 use bytes::Bytes;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -64,6 +65,7 @@ struct State {
     open_bodies: usize,
     /// The last route's override of the send timeout, if any.
     send_timeout: Option<Duration>,
+    resets_unless_shut_down: bool,
 }
 
 /// The maximum capacity of the header buffer that an idle connection retains.
@@ -85,6 +87,7 @@ impl ConnectionActivity {
             line: RequestLine::Done,
             open_bodies: 0,
             send_timeout: None,
+            resets_unless_shut_down: false,
         };
         Arc::new(Self { timeouts, state: Mutex::new(state) })
     }
@@ -124,6 +127,11 @@ impl ConnectionActivity {
 
     pub(crate) fn set_send_timeout(&self, timeout: Option<Duration>) {
         self.state().send_timeout = timeout;
+    }
+
+    /// Makes the connection end with a reset if it is dropped without an orderly shutdown.
+    pub(crate) fn reset_unless_shut_down(&self) {
+        self.state().resets_unless_shut_down = true;
     }
 
     /// Records bytes from the client. Returns a percent-encoded copy if the request target needs encoding.
@@ -213,16 +221,17 @@ fn has_content_length(bytes: &[u8]) -> bool {
 }
 
 /// A client connection that records its activity.
-pub(crate) struct MonitoredStream<S> {
+pub(crate) struct MonitoredStream<S: Stream> {
     stream: S,
     activity: Arc<ConnectionActivity>,
     /// Encoded bytes that have not been read yet.
     encoded: Bytes,
+    is_shut_down: bool,
 }
 
-impl<S> MonitoredStream<S> {
+impl<S: Stream> MonitoredStream<S> {
     pub(crate) fn new(stream: S, activity: Arc<ConnectionActivity>) -> Self {
-        Self { stream, activity, encoded: Bytes::new() }
+        Self { stream, activity, encoded: Bytes::new(), is_shut_down: false }
     }
 
     fn track_write<T>(&self, wrote: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
@@ -231,7 +240,15 @@ impl<S> MonitoredStream<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for MonitoredStream<S> {
+impl<S: Stream> Drop for MonitoredStream<S> {
+    fn drop(&mut self) {
+        if !self.is_shut_down && self.activity.state().resets_unless_shut_down {
+            self.stream.reset_on_drop();
+        }
+    }
+}
+
+impl<S: Stream> AsyncRead for MonitoredStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -253,7 +270,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for MonitoredStream<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for MonitoredStream<S> {
+impl<S: Stream> AsyncWrite for MonitoredStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let wrote = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.track_write(wrote)
@@ -279,6 +296,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for MonitoredStream<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let wrote = Pin::new(&mut self.stream).poll_shutdown(cx);
+        self.is_shut_down = wrote.is_ready();
         self.track_write(wrote)
     }
 }

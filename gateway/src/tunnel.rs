@@ -1,6 +1,8 @@
 //! Tunnels for upgraded connections, such as WebSockets. A tunnel stays with its task when routes change. Most tunnels
 //! are usually idle, so an idle tunnel holds no buffer.
 
+use crate::stream::Stream;
+use crate::timeouts::ConnectionActivity;
 use anyhow::Result;
 use bytes::{Buf as _, Bytes};
 use hyper::upgrade::OnUpgrade;
@@ -9,35 +11,59 @@ use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The size of the copy buffer.
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// Connects both sides once they have been upgraded. `guard` lives as long as the tunnel does.
-pub(crate) fn open(client: OnUpgrade, task: OnUpgrade, guard: impl Send + 'static) {
+/// Connects both sides once they have been upgraded. `guard` lives as long as the tunnel does. `connection` is the
+/// client's, unless other streams share it.
+pub(crate) fn open(
+    client: OnUpgrade,
+    task: OnUpgrade,
+    connection: Option<Arc<ConnectionActivity>>,
+    guard: impl Send + 'static,
+) {
     tokio::spawn(async move {
         let _guard = guard;
-        if let Err(error) = join(client, task).await {
+        if let Err(error) = join(client, task, connection).await {
             tracing::debug!("tunnel failed: {error:#}");
         }
     });
 }
 
-async fn join(client: OnUpgrade, task: OnUpgrade) -> Result<()> {
-    let (client, task) = tokio::try_join!(client, task)?;
-    copy_bidirectional(TokioIo::new(client), TokioIo::new(task)).await?;
-    Ok(())
+async fn join(client: OnUpgrade, task: OnUpgrade, connection: Option<Arc<ConnectionActivity>>) -> Result<()> {
+    let (mut task, mut to_task) = (TokioIo::new(task.await?), Direction::default());
+    // The client may have failed before its upgrade was complete.
+    let mut client = client.await.map(TokioIo::new);
+    let result = match &mut client {
+        Ok(client) => copy_bidirectional(client, &mut task, &mut to_task).await,
+        Err(error) => Err(io::Error::other(error.to_string())),
+    };
+    // Many TLS peers close without `close_notify`, which is not a reset.
+    if result.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::UnexpectedEof) {
+        if let Some(connection) = connection {
+            connection.reset_unless_shut_down();
+        }
+        // After a shutdown, a reset would discard the end of a complete stream.
+        if !to_task.is_shut_down
+            && let Ok(parts) = task.into_inner().downcast::<TokioIo<Box<dyn Stream>>>()
+        {
+            parts.io.inner().reset_on_drop();
+        }
+    }
+    Ok(result?)
 }
 
-/// Copies bytes in both directions until both reach EOF.
-async fn copy_bidirectional<A, B>(mut one: A, mut other: B) -> io::Result<()>
+/// Copies bytes in both directions until both reach EOF. `forward` is the direction from `one` to `other`.
+async fn copy_bidirectional<A, B>(mut one: A, mut other: B, forward: &mut Direction) -> io::Result<()>
 where
     A: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,
 {
-    let (mut forward, mut back) = (Direction::default(), Direction::default());
+    let mut back = Direction::default();
     poll_fn(|cx| {
         let forward = forward.poll(cx, Pin::new(&mut one), Pin::new(&mut other))?;
         let back = back.poll(cx, Pin::new(&mut other), Pin::new(&mut one))?;
@@ -120,7 +146,8 @@ mod tests {
         let (client, near) = duplex(100);
         let (far, task) = duplex(70_000);
         let bytes = |count: usize| (0..count).map(|at| (at % 251) as u8).collect::<Vec<u8>>();
-        let carried = copy_bidirectional(near, far);
+        let mut forward = Direction::default();
+        let carried = copy_bidirectional(near, far, &mut forward);
         let (to_client, to_task, carried) =
             tokio::join!(exchange(client, bytes(50_000)), exchange(task, bytes(300_000)), carried);
         carried.expect("nothing broke");

@@ -1,7 +1,7 @@
 //! TLS to tasks that speak only HTTPS. Their certificates are not verified: they are usually self-signed, and the
 //! overlay network has already authenticated the task's node.
 
-use crate::connector::Stream;
+use crate::stream::Stream;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};

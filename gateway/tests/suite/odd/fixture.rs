@@ -68,10 +68,16 @@ pub async fn soon<T>(what: impl Future<Output = T>) -> T {
 
 impl Fixture {
     pub async fn new(settings: GatewaySettings) -> Self {
+        let (fixture, listener) = Self::with_task_listener(settings).await;
+        tokio::spawn(run(listener, fixture.heads.clone()));
+        fixture
+    }
+
+    /// For tests that play the task themselves.
+    pub async fn with_task_listener(settings: GatewaySettings) -> (Self, TcpListener) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("it has an address").port();
         let heads = Shared::<Vec<String>>::default();
-        tokio::spawn(run(listener, heads.clone()));
         let log = Shared::<Vec<u8>>::default();
         let gateway = Gateway::with_log(Connector::Direct, ClientTimeouts::default(), Box::new(log.clone()));
         let (one, first) = certificate(&["a.test", "b.test"]);
@@ -98,7 +104,7 @@ impl Fixture {
             ports.push(listener.local_addr().expect("it has an address"));
             crate::serve_on_workers(&gateway, listener, is_tls, &closing);
         }
-        Self { plain: ports[0], tls: ports[1], roots, heads, log, closing }
+        (Self { plain: ports[0], tls: ports[1], roots, heads, log, closing }, listener)
     }
 
     /// A connection without TLS.
@@ -173,7 +179,8 @@ async fn respond(mut stream: TcpStream, heads: Shared<Vec<String>>) {
     }
 }
 
-async fn head(stream: &mut TcpStream) -> Option<String> {
+/// Reads the headers of a request or a response.
+pub async fn head(stream: &mut (impl AsyncRead + Unpin)) -> Option<String> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.ok()?);

@@ -1,4 +1,4 @@
-//! HTTP/2 at the frame level: floods and WebSockets.
+//! HTTP/2 at the frame level: floods, flow control and WebSockets.
 
 use super::fixture::{Fixture, exchange, soon};
 use rswarm_routes::GatewaySettings;
@@ -10,6 +10,7 @@ const HEADERS: u8 = 1;
 const RESET: u8 = 3;
 const SETTINGS: u8 = 4;
 const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
@@ -148,4 +149,26 @@ async fn websockets_work_over_http2_streams() {
         echo
     };
     assert_eq!(soon(echo).await, b"still there");
+}
+
+#[tokio::test]
+async fn stalled_uploads_cannot_use_up_the_window_of_their_connection() {
+    const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
+    const DEFAULT_WINDOW: u32 = 65_535;
+    let fixture = Fixture::new(GatewaySettings::default()).await;
+    let mut stream = fixture.connect().await;
+    stream.write_all(&begin()).await.expect("it is sent");
+    let number = |bytes: &[u8]| u32::from_be_bytes(bytes.try_into().expect("four bytes"));
+    let settings = soon(next(&mut stream)).await.expect("the settings").payload;
+    let setting = settings.chunks(6).find_map(|it| it.strip_prefix(&INITIAL_WINDOW_SIZE));
+    let stream_window = setting.map_or(DEFAULT_WINDOW, number);
+    let connection_window = loop {
+        let frame = soon(next(&mut stream)).await.expect("a frame");
+        if frame.kind == WINDOW_UPDATE {
+            break DEFAULT_WINDOW + number(&frame.payload);
+        }
+    };
+    // A stalled upload holds at most the window of its stream.
+    assert!(connection_window > 3 * stream_window, "three stalled uploads leave room");
+    assert!(connection_window <= 4 << 20, "memory is bounded");
 }

@@ -4,4 +4,5 @@ mod fixture;
 mod http1;
 mod http2;
 mod proxies;
+mod resets;
 mod tls;
