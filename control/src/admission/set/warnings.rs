@@ -4,13 +4,10 @@ use super::{Done, OwnedObjects};
 use crate::model::{ContentKind, DeclaredSet};
 use crate::state::State;
 
-/// The [`set_warnings`] of a rollback to `set`, and the secrets that it resets. Releases from a lower feature
-/// level did not save the manual updates that they overwrote.
+/// The [`set_warnings`] of a rollback to `set`, and the secrets that it resets. A release records the value from the
+/// project's files, even if it ran with one that was rotated by hand.
 pub fn rollback_warnings(before: &State, after: &State, set: &DeclaredSet) -> Vec<String> {
     let mut warnings = set_warnings(after, set);
-    if before.releases_of(&set.owner).iter().skip(1).all(|it| it.outcome.is_some()) {
-        return warnings;
-    }
     for secret in set.contents.iter().filter(|it| it.kind == ContentKind::Secret) {
         let has_declared_data = |state: &State| {
             let content = state.content_by_name(secret.kind, &secret.name);
