@@ -136,7 +136,7 @@ fn a_stack_is_edited_with_its_variables_and_stale_plans_are_rejected() {
     let source = || page.json("GET /api/source?id=team/shop", "");
     assert_eq!(
         source(),
-        json!({ "text": text, "release": 1, "variables": [{ "name": "SHOP_KEY" }], "note": "" })
+        json!({ "text": text, "release": 1, "variables": [{ "name": "SHOP_KEY" }], "secret_variables": [], "note": "" })
     );
     let edit = |addition: &str| {
         let values = json!({ "text": format!("{text}{addition}"), "release": "1" });
