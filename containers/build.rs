@@ -33,8 +33,8 @@ fn main() {
     ];
     for (name, _) in env::vars_os() {
         let name = name.to_string_lossy();
-        let begins = |list: &[&str]| list.iter().any(|prefix| name.starts_with(prefix));
-        if begins(&removed) && !begins(&preserved)
+        let has_prefix = |list: &[&str]| list.iter().any(|prefix| name.starts_with(prefix));
+        if has_prefix(&removed) && !has_prefix(&preserved)
             || ["PROFILE", "OPT_LEVEL", "DEBUG", "TARGET", "HOST"].contains(&&*name)
         {
             cargo.env_remove(&*name);

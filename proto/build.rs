@@ -88,12 +88,12 @@ type Message = prost_types::DescriptorProto;
 type Choices = prost_types::EnumDescriptorProto;
 
 /// Writes a line for each field: its name, its number, and everything that its encoding depends on.
-fn list(to: &mut String, within: &str, message: &Message) -> std::fmt::Result {
-    let name = format!("{within}.{}", message.name());
+fn list(to: &mut String, parent: &str, message: &Message) -> std::fmt::Result {
+    let name = format!("{parent}.{}", message.name());
     for field in &message.field {
         let alternative = field.oneof_index.filter(|_| !field.proto3_optional());
         let alternative = alternative.map(|at| message.oneof_decl[at as usize].name());
-        let alternative = alternative.map(|of| format!(", one of {of}")).unwrap_or_default();
+        let alternative = alternative.map(|oneof| format!(", one of {oneof}")).unwrap_or_default();
         let kind = field.r#type().as_str_name().trim_start_matches("TYPE_").to_lowercase();
         let label = field.label().as_str_name().trim_start_matches("LABEL_").to_lowercase();
         writeln!(
@@ -108,7 +108,7 @@ fn list(to: &mut String, within: &str, message: &Message) -> std::fmt::Result {
     message.enum_type.iter().try_for_each(|choices| list_choices(to, &name, choices))
 }
 
-fn list_choices(to: &mut String, within: &str, choices: &Choices) -> std::fmt::Result {
-    let name = format!("{within}.{}", choices.name());
+fn list_choices(to: &mut String, parent: &str, choices: &Choices) -> std::fmt::Result {
+    let name = format!("{parent}.{}", choices.name());
     choices.value.iter().try_for_each(|value| writeln!(to, "{name}.{} = {}", value.name(), value.number()))
 }

@@ -42,16 +42,18 @@ impl Chunker {
     }
 
     pub fn write_hole(&mut self, uploader: &mut Uploader, length: u64) -> Result<()> {
-        if let Some(rest) = length.checked_sub(SHORT_HOLE_BYTES) {
+        if let Some(remaining_bytes) = length.checked_sub(SHORT_HOLE_BYTES) {
             self.cut(uploader, 0)?;
             let mut add_zeros = |length| uploader.add(BlobKind::Data, &vec![0; length as usize]);
             let (short, long) = match self.holes {
                 Some(holes) => holes,
                 None => *self.holes.insert((add_zeros(SHORT_HOLE_BYTES)?, add_zeros(LONG_HOLE_BYTES)?)),
             };
-            self.content
-                .extend(iter::repeat_n(short, 1 + (rest % LONG_HOLE_BYTES / SHORT_HOLE_BYTES) as usize));
-            self.content.extend(iter::repeat_n(long, (rest / LONG_HOLE_BYTES) as usize));
+            self.content.extend(iter::repeat_n(
+                short,
+                1 + (remaining_bytes % LONG_HOLE_BYTES / SHORT_HOLE_BYTES) as usize,
+            ));
+            self.content.extend(iter::repeat_n(long, (remaining_bytes / LONG_HOLE_BYTES) as usize));
         }
         self.write(uploader, &vec![0; (length % SHORT_HOLE_BYTES) as usize])
     }

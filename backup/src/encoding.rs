@@ -136,8 +136,8 @@ pub fn quote(name: &[u8]) -> String {
 /// Reverses [`quote`] and Go's `strconv.Quote`.
 pub fn unquote(mut quoted: &str) -> Option<Vec<u8>> {
     let mut name = Vec::new();
-    while let Some((plain, rest)) = quoted.split_once('\\') {
-        name.extend(plain.as_bytes());
+    while let Some((literal, rest)) = quoted.split_once('\\') {
+        name.extend(literal.as_bytes());
         let (escape, rest) = rest.split_at_checked(1)?;
         let digit_count = match escape {
             "x" => 2,

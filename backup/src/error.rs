@@ -58,8 +58,8 @@ impl Error {
         self.kind() == io::ErrorKind::NotFound
     }
 
-    pub(crate) fn damaged(what: impl Display) -> Self {
-        Self::Damaged(printable(&what.to_string()))
+    pub(crate) fn damaged(description: impl Display) -> Self {
+        Self::Damaged(printable(&description.to_string()))
     }
 
     pub(crate) fn invalid_entry(path: &[u8], reason: &'static str) -> Self {

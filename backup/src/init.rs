@@ -74,10 +74,10 @@ fn try_init(storage: &dyn Storage, password: &str) -> Result<Option<Key>> {
     let id = Id::of(&file);
     let path = FileKind::Key.path(id);
     storage.write(&path, file.into())?;
-    let others = other_keys(storage, Some(id), password);
-    if !others.as_ref().is_ok_and(|others| others.iter().all(|other| *other == key)) {
+    let existing_keys = other_keys(storage, Some(id), password);
+    if !existing_keys.as_ref().is_ok_and(|existing_keys| existing_keys.iter().all(|other| *other == key)) {
         storage.remove(&path)?;
-        return others.map(|_| None);
+        return existing_keys.map(|_| None);
     }
     if read_config(storage)?.is_some() {
         return open(storage, password);
@@ -92,9 +92,10 @@ fn read_config(storage: &dyn Storage) -> Result<Option<bytes::Bytes>> {
     Ok(if_found(storage.read(CONFIG))?.filter(|config| !config.is_empty()))
 }
 
-fn other_keys(storage: &dyn Storage, own: Option<Id>, password: &str) -> Result<Vec<Key>> {
-    let others = FileKind::Key.list(storage)?.into_iter().filter(|(id, _)| Some(*id) != own).take(KEYS_MAX);
-    others.filter_map(|(id, _)| read_key(storage, id, password).transpose()).collect()
+fn other_keys(storage: &dyn Storage, own_id: Option<Id>, password: &str) -> Result<Vec<Key>> {
+    let key_files =
+        FileKind::Key.list(storage)?.into_iter().filter(|(id, _)| Some(*id) != own_id).take(KEYS_MAX);
+    key_files.filter_map(|(id, _)| read_key(storage, id, password).transpose()).collect()
 }
 
 fn read_key(storage: &dyn Storage, id: Id, password: &str) -> Result<Option<Key>> {

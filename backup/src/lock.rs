@@ -120,11 +120,11 @@ fn refresh(store: &Store, current: &mut Id, exclusive: bool) -> Result<()> {
     confirmed.and(store.remove(FileKind::Lock, obsolete))
 }
 
-fn check_conflicts(store: &Store, own: Option<Id>, exclusive: bool) -> Result<()> {
+fn check_conflicts(store: &Store, own_id: Option<Id>, exclusive: bool) -> Result<()> {
     for _ in 0..LISTINGS_MAX {
         // A lock that is gone may have a successor that the listing lacks.
         let mut is_complete = true;
-        for id in store.list(FileKind::Lock)?.into_iter().filter(|id| Some(*id) != own) {
+        for id in store.list(FileKind::Lock)?.into_iter().filter(|id| Some(*id) != own_id) {
             match store.load::<LockFile>(FileKind::Lock, id) {
                 Ok(other) if other.is_stale() => {
                     store.remove(FileKind::Lock, id)?;

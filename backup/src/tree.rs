@@ -109,7 +109,7 @@ impl Node {
     /// Uses nothing that differs between two copies of a file, so that their trees deduplicate.
     pub fn from_entry(name: &[u8], entry: &Entry) -> Option<Self> {
         let (kind, _, type_bits) = TYPES.into_iter().find(|(_, unix, _)| entry.mode & TYPE_MASK == *unix)?;
-        let special: u32 =
+        let special_bits: u32 =
             SPECIAL_BITS.iter().filter(|(unix, _)| entry.mode & unix != 0).map(|(_, go)| go).sum();
         let has_links = entry.has_links && kind != NodeKind::Dir;
         let (linktarget, linktarget_raw) = text_and_raw(&entry.target);
@@ -122,7 +122,7 @@ impl Node {
         Some(Self {
             name: quote(name),
             kind,
-            mode: type_bits | special | (entry.mode & 0o777),
+            mode: type_bits | special_bits | (entry.mode & 0o777),
             mtime: Time::from_unix(entry.mtime),
             atime: Time::from_unix(entry.mtime),
             uid: entry.uid,
@@ -143,13 +143,13 @@ impl Node {
     /// Returns `None` for a socket.
     pub fn to_entry(&self, path: Vec<u8>) -> Option<Entry> {
         let (_, type_bits, _) = TYPES.into_iter().find(|(kind, ..)| *kind == self.kind)?;
-        let special: u32 =
+        let special_bits: u32 =
             SPECIAL_BITS.iter().filter(|(_, go)| self.mode & go != 0).map(|(unix, _)| unix).sum();
         let bytes = |text: &str, raw: &Option<Base64>| raw.clone().map_or_else(|| text.into(), |raw| raw.0);
         let xattrs = self.extended_attributes.iter();
         Some(Entry {
             path,
-            mode: type_bits | special | (self.mode & 0o777),
+            mode: type_bits | special_bits | (self.mode & 0o777),
             uid: self.uid,
             gid: self.gid,
             mtime: self.mtime.to_unix(),

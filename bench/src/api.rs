@@ -108,11 +108,11 @@ impl Docker {
             .collect()
             .await
             .with_context(|| format!("cannot read the response to {path}"))?;
-        let took = started_at.elapsed().as_secs_f64() * 1e3;
+        let elapsed_ms = started_at.elapsed().as_secs_f64() * 1e3;
         let list: Vec<IgnoredAny> =
             serde_json::from_slice(&body.to_bytes()).context("the response is not a JSON array")?;
         ensure!(list.len() == count, "{path} lists {} objects, expected {count}", list.len());
-        Ok(took)
+        Ok(elapsed_ms)
     }
 }
 

@@ -162,8 +162,8 @@ impl Browser {
     pub fn evaluate(&mut self, expression: &str) -> Result<Value> {
         let params = json!({ "expression": expression, "returnByValue": true, "awaitPromise": true });
         let mut result = self.call("Runtime.evaluate", params)?;
-        if let Some(thrown) = result.get("exceptionDetails") {
-            bail!("`{expression}` threw an exception: {}", thrown["exception"]["description"]);
+        if let Some(exception) = result.get("exceptionDetails") {
+            bail!("`{expression}` threw an exception: {}", exception["exception"]["description"]);
         }
         Ok(result["result"]["value"].take())
     }

@@ -81,7 +81,8 @@ impl Totals {
     }
 
     fn figures(&self) -> impl Iterator<Item = Figure> {
-        let count = |goal, description, samples| Figure::new(goal, description, Stat::Sum, samples, "count");
+        let count =
+            |metric, description, samples| Figure::new(metric, description, Stat::Sum, samples, "count");
         let lost =
             count("raft.leader_loss.lost", "acknowledged writes that were lost, all trials", &self.lost);
         let violations = count(
@@ -131,8 +132,8 @@ pub async fn run(testbed: &Testbed, failures: &[Failure], trials: usize) -> Resu
 }
 
 fn figures_of(failure: Failure, gaps: &Samples, rejected: &Samples) -> impl Iterator<Item = Figure> + use<> {
-    let of = |goal, description, of, target: Option<&'static str>| {
-        let figure = Figure::new(goal, description, of, gaps, "ms");
+    let of = |metric, description, of, target: Option<&'static str>| {
+        let figure = Figure::new(metric, description, of, gaps, "ms");
         figure.map(|figure| target.map_or(figure.clone(), |target| figure.target(target)))
     };
     let new = match failure {

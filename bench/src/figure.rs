@@ -141,8 +141,8 @@ pub type Row<'s> = (&'static str, &'static str, Stat, &'s Samples, &'static str,
 
 /// The figures of these rows, without those that have no samples.
 pub fn figures<const ROWS: usize>(rows: [Row<'_>; ROWS]) -> Vec<Figure> {
-    let figure = |(goal, description, statistic, samples, unit, target): Row<'_>| {
-        let figure = Figure::new(goal, description, statistic, samples, unit)?;
+    let figure = |(metric, description, statistic, samples, unit, target): Row<'_>| {
+        let figure = Figure::new(metric, description, statistic, samples, unit)?;
         Some(if target.is_empty() { figure } else { figure.target(target) })
     };
     rows.into_iter().filter_map(figure).collect()

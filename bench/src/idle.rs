@@ -51,7 +51,7 @@ pub async fn run(testbed: &Testbed, seconds: u64) -> Result<Vec<Figure>> {
 
     let churned = memory_after_churn(testbed, &leader).await?;
 
-    let of = |nodes: &[String], value: &dyn Fn(&Usage, &Usage) -> f64| -> Samples {
+    let collect_samples = |nodes: &[String], value: &dyn Fn(&Usage, &Usage) -> f64| -> Samples {
         nodes.iter().map(|name| value(&before[name], &after[name])).collect()
     };
     let (managers, worker) = (testbed.managers(), [testbed.worker().to_owned()]);
@@ -65,24 +65,68 @@ pub async fn run(testbed: &Testbed, seconds: u64) -> Result<Vec<Figure>> {
         after.wakeups.saturating_sub(before.wakeups) as f64 / seconds.max(1) as f64
     };
     let per_minute: Samples =
-        [of(testbed.names(), &written).sum() * 60.0 / seconds.max(1) as f64].into_iter().collect();
+        [collect_samples(testbed.names(), &written).sum() * 60.0 / seconds.max(1) as f64]
+            .into_iter()
+            .collect();
     let files: Samples = [changed.len() as f64].into_iter().collect();
     Ok(figures([
-        ("rss.manager_mb", "daemon of a manager, idle", Max, &of(managers, &rss), "MB", ""),
-        ("rss.worker_mb", "daemon of a worker, idle", Max, &of(&worker, &rss), "MB", ""),
-        ("private.manager_mb", "private memory of a manager", Max, &of(managers, &private), "MB", ""),
-        ("private.worker_mb", "private memory of a worker", Max, &of(&worker, &private), "MB", ""),
+        ("rss.manager_mb", "daemon of a manager, idle", Max, &collect_samples(managers, &rss), "MB", ""),
+        ("rss.worker_mb", "daemon of a worker, idle", Max, &collect_samples(&worker, &rss), "MB", ""),
+        (
+            "private.manager_mb",
+            "private memory of a manager",
+            Max,
+            &collect_samples(managers, &private),
+            "MB",
+            "",
+        ),
+        (
+            "private.worker_mb",
+            "private memory of a worker",
+            Max,
+            &collect_samples(&worker, &private),
+            "MB",
+            "",
+        ),
         ("private.worked_mb", "the same for a manager after churn", Max, &churned, "MB", ""),
         ("exec.shim_rss_kb", "a container's shim", Median, &shims, "kB", ""),
         ("exec.shim_private_kb", "private memory of a shim", Median, &shims_private, "kB", ""),
         ("idle.disk_bytes_60s", "written by all four daemons", Sum, &per_minute, "bytes", "<=0"),
         ("idle.files_changed", "state files that changed", Sum, &files, "count", "<=0"),
-        ("idle.cpu.manager_percent", "CPU usage of a manager", Max, &of(managers, &cpu), "%", ""),
+        (
+            "idle.cpu.manager_percent",
+            "CPU usage of a manager",
+            Max,
+            &collect_samples(managers, &cpu),
+            "%",
+            "",
+        ),
         // The targets are what Nomad takes on the same machine.
-        ("idle.cpu.follower_percent", "CPU usage of a follower", Max, &of(&followers, &cpu), "%", "<=1.15"),
-        ("idle.cpu.worker_percent", "CPU usage of a worker", Max, &of(&worker, &cpu), "%", "<=0.32"),
-        ("idle.wakeups.follower", "wakeups per second", Max, &of(&followers, &wakeups), "count", ""),
-        ("idle.wakeups.worker", "wakeups per second", Max, &of(&worker, &wakeups), "count", ""),
+        (
+            "idle.cpu.follower_percent",
+            "CPU usage of a follower",
+            Max,
+            &collect_samples(&followers, &cpu),
+            "%",
+            "<=1.15",
+        ),
+        (
+            "idle.cpu.worker_percent",
+            "CPU usage of a worker",
+            Max,
+            &collect_samples(&worker, &cpu),
+            "%",
+            "<=0.32",
+        ),
+        (
+            "idle.wakeups.follower",
+            "wakeups per second",
+            Max,
+            &collect_samples(&followers, &wakeups),
+            "count",
+            "",
+        ),
+        ("idle.wakeups.worker", "wakeups per second", Max, &collect_samples(&worker, &wakeups), "count", ""),
     ]))
 }
 
@@ -116,7 +160,7 @@ fn files(testbed: &Testbed) -> Result<BTreeMap<String, (u64, SystemTime)>> {
     Ok(found)
 }
 
-fn walk(directory: &Path, found: &mut BTreeMap<String, (u64, SystemTime)>) -> std::io::Result<()> {
+fn walk(directory: &Path, files: &mut BTreeMap<String, (u64, SystemTime)>) -> std::io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         let kind = entry.file_type()?;
@@ -124,11 +168,11 @@ fn walk(directory: &Path, found: &mut BTreeMap<String, (u64, SystemTime)>) -> st
             // Images are many files and do not change by themselves; the containers' files are not written by
             // the daemon.
             if entry.file_name() != "images" && entry.file_name() != "containers" {
-                walk(&entry.path(), found)?;
+                walk(&entry.path(), files)?;
             }
         } else if kind.is_file() {
             let metadata = entry.metadata()?;
-            found.insert(entry.path().display().to_string(), (metadata.len(), metadata.modified()?));
+            files.insert(entry.path().display().to_string(), (metadata.len(), metadata.modified()?));
         }
     }
     Ok(())

@@ -16,11 +16,12 @@ const MANAGERS: u8 = 3;
 pub fn run(name: &str, trials: usize, interrupted: &AtomicBool) -> Result<Vec<Figure>> {
     let program = std::env::current_exe().context("cannot find the current executable")?;
     let options = Options { name: name.into(), nodes: NODES, managers: MANAGERS, ..Options::new(program) };
-    let (mut up, mut down, mut leftovers) = (Samples::default(), Samples::default(), Samples::default());
+    let (mut up_times, mut down, mut leftovers) =
+        (Samples::default(), Samples::default(), Samples::default());
     for number in 1..=trials {
         let started_at = Instant::now();
         let lab = Lab::up_with(&options, &mut |_, _| (), interrupted)?;
-        up.push(started_at.elapsed().as_secs_f64() * 1e3);
+        up_times.push(started_at.elapsed().as_secs_f64() * 1e3);
         let link = lab.status()?.link.context("the lab has no network interface")?;
         let link = fs::read_to_string(format!("/sys/class/net/{link}/ifindex"))
             .context("cannot read the lab's interface index")?;
@@ -35,7 +36,7 @@ pub fn run(name: &str, trials: usize, interrupted: &AtomicBool) -> Result<Vec<Fi
         log_progress(&format!("lab {number} of {trials} was created and removed"));
     }
     Ok(figures([
-        ("lab.up_ms", "time to create a five-node cluster, maximum", Max, &up, "ms", "<=5000"),
+        ("lab.up_ms", "time to create a five-node cluster, maximum", Max, &up_times, "ms", "<=5000"),
         ("lab.down_ms", "time to remove it, maximum", Max, &down, "ms", "<=2000"),
         ("lab.left_behind", "leaked resources", Sum, &leftovers, "count", "<=0"),
     ]))

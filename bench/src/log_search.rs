@@ -39,12 +39,14 @@ fn measure(lab: &Lab, nodes: &[(i32, PathBuf)], trials: usize) -> Result<Vec<Fig
             let (expected, grep_time) = timed(|| grep(pattern, &files))?;
             let (search, sizes) =
                 sample_during(|| timed(|| rswarm(&["logs", "--grep", pattern])), memory_bytes);
-            let (output, took) = search?;
-            let found = output.lines().count();
-            ensure!(found == expected, "rswarm found {found} lines, but grep found {expected}");
-            log_progress(&format!("{pattern}: {found} lines; rswarm {took:.2?}, grep {grep_time:.2?}"));
-            time.push(took.as_secs_f64() * 1e3);
-            ratio.push(took.as_secs_f64() / grep_time.as_secs_f64());
+            let (output, elapsed) = search?;
+            let match_count = output.lines().count();
+            ensure!(match_count == expected, "rswarm found {match_count} lines, but grep found {expected}");
+            log_progress(&format!(
+                "{pattern}: {match_count} lines; rswarm {elapsed:.2?}, grep {grep_time:.2?}"
+            ));
+            time.push(elapsed.as_secs_f64() * 1e3);
+            ratio.push(elapsed.as_secs_f64() / grep_time.as_secs_f64());
             memory.push(sizes.into_iter().max().unwrap_or(before).saturating_sub(before) as f64 / 1e6);
         }
     }

@@ -84,8 +84,8 @@ fn read_field(path: &str, name: &str) -> Option<String> {
 fn cgroup_version(mountinfo: &str) -> &'static str {
     let kind =
         |line: &str| line.split_once(" - ").and_then(|(_, right)| right.split(' ').next().map(str::to_owned));
-    let has = |wanted: &str| mountinfo.lines().any(|line| kind(line).as_deref() == Some(wanted));
-    match (has("cgroup"), has("cgroup2")) {
+    let is_mounted = |fs_type: &str| mountinfo.lines().any(|line| kind(line).as_deref() == Some(fs_type));
+    match (is_mounted("cgroup"), is_mounted("cgroup2")) {
         (false, true) => "v2",
         (true, true) => "hybrid (v1 controllers beside v2)",
         (true, false) => "v1",

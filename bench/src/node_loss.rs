@@ -62,9 +62,10 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
     testbed.remove(&testbed.wait_until_healthy().await?, SERVICE).await?;
     log_progress(&format!("{sent} requests to the published port in all trials together"));
 
-    let ms = |goal, description, of, samples: &Samples| Figure::new(goal, description, of, samples, "ms");
-    let count =
-        |goal, description, samples: &Samples| Figure::new(goal, description, Stat::Sum, samples, "count");
+    let ms = |metric, description, of, samples: &Samples| Figure::new(metric, description, of, samples, "ms");
+    let count = |metric, description, samples: &Samples| {
+        Figure::new(metric, description, Stat::Sum, samples, "count")
+    };
     let figures = [
         ms("node.loss.p50_ms", "worker powered off: until its tasks run elsewhere", Stat::Median, &workers)
             .map(|figure| figure.target("<=3000")),
@@ -139,11 +140,13 @@ async fn trial(testbed: &Testbed, victim: &str) -> Result<Trial> {
     }
     drop(stream);
     testbed.with_lab(victim, Lab::start).await?;
-    let counted = || records.iter().filter(|record| record.done >= failed_at && record.sent <= end);
+    let records_in_window = || records.iter().filter(|record| record.done >= failed_at && record.sent <= end);
     Ok(Trial {
         replaced: replaced_at.duration_since(failed_at).as_secs_f64() * 1000.0,
-        sent: counted().count(),
-        failed: counted().filter(|record| !record.ok).count(),
-        slow: counted().filter(|record| record.ok && record.done - record.sent > SLOW_THRESHOLD).count(),
+        sent: records_in_window().count(),
+        failed: records_in_window().filter(|record| !record.ok).count(),
+        slow: records_in_window()
+            .filter(|record| record.ok && record.done - record.sent > SLOW_THRESHOLD)
+            .count(),
     })
 }

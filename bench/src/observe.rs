@@ -42,12 +42,12 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
     log_progress(&format!("the idle daemon uses {:.2}% of a CPU", baseline * 100.0));
 
     let mut docker = Docker::connect(testbed, &node).await?;
-    let [mut took, mut sizes, mut scrapes, mut entries] = [(); 4].map(|()| Samples::default());
+    let [mut durations, mut sizes, mut scrapes, mut entries] = [(); 4].map(|()| Samples::default());
     for _ in 0..trials {
         let (before, requested_at) = (CpuSnapshot::now(testbed, &node)?, Instant::now());
         let text =
             docker.get("/metrics").await?.collect().await.context("cannot read the metrics")?.to_bytes();
-        took.push(requested_at.elapsed().as_secs_f64() * 1e3);
+        durations.push(requested_at.elapsed().as_secs_f64() * 1e3);
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         scrapes.push(before.cost_ms(testbed, &node, baseline)? / SCRAPE_INTERVAL_MS * 100.0);
         sizes.push(check_metrics(&text)?);
@@ -60,8 +60,11 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
         let request = pb::UsageRequest { nodes: vec![testbed.id(&node)?.to_owned()], ask: Some(query) };
         let response =
             client.diagnostics.usage(request).await.context("cannot measure the tasks")?.into_inner();
-        let measured =
-            response.nodes.first().and_then(|node| node.r#use.as_ref()).map_or(0, |all| all.each.len());
+        let measured = response
+            .nodes
+            .first()
+            .and_then(|node| node.r#use.as_ref())
+            .map_or(0, |node_usage| node_usage.each.len());
         ensure!(measured >= TASKS as usize, "only {measured} tasks are measured");
         // Each response needs two measurements.
         entries.push(before.cost_ms(testbed, &node, baseline)? / 2.0 / HISTORY_INTERVAL_MS * 100.0);
@@ -69,9 +72,9 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
     testbed.remove(&node, SERVICE).await?;
 
     let figures = [
-        Figure::new("observe.scrape_ms", "scraping the metrics of 100 tasks", Stat::Median, &took, "ms")
+        Figure::new("observe.scrape_ms", "scraping the metrics of 100 tasks", Stat::Median, &durations, "ms")
             .map(|figure| figure.target("<=20")),
-        Figure::new("observe.scrape_max_ms", "the same, the slowest", Stat::Max, &took, "ms"),
+        Figure::new("observe.scrape_max_ms", "the same, the slowest", Stat::Max, &durations, "ms"),
         Figure::new("observe.scrape_kb", "compressed size of a scrape", Stat::Max, &sizes, "kB")
             .map(|figure| figure.target("<=200")),
         Figure::new(

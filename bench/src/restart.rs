@@ -50,7 +50,7 @@ pub async fn run(trials: usize) -> Result<Vec<Figure>> {
         bytes as f64 / 1e6
     ));
 
-    let mut took = Samples::default();
+    let mut durations = Samples::default();
     for number in 1..=trials {
         let started_at = Instant::now();
         let manager = Manager::start(location.clone(), dialer.clone(), None).await?;
@@ -60,19 +60,19 @@ pub async fn run(trials: usize) -> Result<Vec<Figure>> {
         elected.context("the manager did not become leader")?.context("the manager has stopped")?;
         let state = manager.cluster().read_linearizable().await?;
         let ready = started_at.elapsed();
-        let found = count_objects(&state);
+        let object_count = count_objects(&state);
         manager.stop().await;
-        ensure!(found == objects, "{found} of {objects} objects were restored");
+        ensure!(object_count == objects, "{object_count} of {objects} objects were restored");
         log_progress(&format!(
             "start {number} of {trials}: ready after {:.0} ms, of these {:.0} ms until the log was open",
             ready.as_secs_f64() * 1000.0,
             opened.as_secs_f64() * 1000.0
         ));
-        took.push(ready.as_secs_f64() * 1000.0);
+        durations.push(ready.as_secs_f64() * 1000.0);
     }
     let description = "a manager with 100,000 objects: from its start until it is the leader";
-    let figure = Figure::new("raft.restart100k_ms", description, Stat::Median, &took, "ms");
-    let worst = Figure::new("raft.restart100k.max_ms", "the slowest", Stat::Max, &took, "ms");
+    let figure = Figure::new("raft.restart100k_ms", description, Stat::Median, &durations, "ms");
+    let worst = Figure::new("raft.restart100k.max_ms", "the slowest", Stat::Max, &durations, "ms");
     Ok(figure.map(|figure| figure.target("<=2000")).into_iter().chain(worst).collect())
 }
 
@@ -83,8 +83,9 @@ fn count_objects(state: &State) -> usize {
 /// The only manager of this state, with its directory below `base`.
 fn raft_member_of(state: &State, base: &Path) -> Result<(LogLocation, Member)> {
     let cluster = state.cluster().context("the state has no cluster")?;
-    let me = state.nodes().find(|node| node.role == Role::Manager).context("the state has no manager")?;
-    let member_id = me.raft.context("the manager has no Raft member ID")?.0;
+    let manager =
+        state.nodes().find(|node| node.role == Role::Manager).context("the state has no manager")?;
+    let member_id = manager.raft.context("the manager has no Raft member ID")?.0;
     let state_dir = base.join("restart");
     std::fs::create_dir_all(&state_dir).with_context(|| format!("cannot create {}", state_dir.display()))?;
     let epoch = ClusterEpoch::FIRST;
@@ -96,7 +97,7 @@ fn raft_member_of(state: &State, base: &Path) -> Result<(LogLocation, Member)> {
         uses_wan_timeouts: false,
         disk_key: None,
     };
-    let member = Member { id: RaftId(member_id), addr: me.addr.clone(), node: me.id.to_string() };
+    let member = Member { id: RaftId(member_id), addr: manager.addr.clone(), node: manager.id.to_string() };
     Ok((location, member))
 }
 
@@ -113,8 +114,9 @@ fn dialer(node: &str) -> Result<Arc<Dialer>> {
 /// Writes the files of a stopped manager: a snapshot of `state`, and reports of its tasks in the log.
 async fn prepare(location: &LogLocation, member: &Member, state: &State, dialer: &Arc<Dialer>) -> Result<()> {
     log_identity::claim_directory(&location.state_dir, location.member_id)?;
-    let (config, me, initial) = (location.config(), member.clone(), state.clone());
-    let begin = move || create_from_backup(&config, &me, initial.applied_index(), freeze_state(initial));
+    let (config, local_member, initial) = (location.config(), member.clone(), state.clone());
+    let begin =
+        move || create_from_backup(&config, &local_member, initial.applied_index(), freeze_state(initial));
     tokio::task::spawn_blocking(begin).await.context("cannot initialize the log")??;
     let (fsm, _) = Fsm::new();
     let log = Log::open(location.config(), fsm, Arc::new(GrpcTransport::new(dialer.clone()))).await?;
@@ -132,8 +134,8 @@ async fn prepare(location: &LogLocation, member: &Member, state: &State, dialer:
             let log = log.clone();
             in_flight.spawn(async move { log.propose(bytes).await });
         }
-        let Some(done) = in_flight.join_next().await else { break };
-        done.context("a writer task failed")?.context("an entry was rejected")?;
+        let Some(result) = in_flight.join_next().await else { break };
+        result.context("a writer task failed")?.context("an entry was rejected")?;
     }
     log.shutdown().await;
     Ok(())

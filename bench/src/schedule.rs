@@ -29,16 +29,18 @@ const REPLICAS: u32 = 1_000;
 /// Measures decisions per second on 5,000 nodes, and an idle reconcile pass on 1,000.
 pub fn run(trials: usize) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
-    for (goal, description, target, rules) in [
+    for (metric, description, target, rules) in [
         ("sched.plain.per_s", "decisions, 5,000 nodes", ">=50000", plain as fn(&mut TaskSpec, usize)),
         ("sched.spread.per_s", "spread over 5 zones", ">=20000", spread),
         ("sched.antiaffinity.per_s", "with two anti-affinity rules", ">=10000", anti_affinity),
     ] {
-        let state = pending_cluster(5_000, REPLICAS, rules).context(goal)?;
-        let samples =
-            (0..trials).map(|_| measure_decision_rate(&state)).collect::<Result<Samples>>().context(goal)?;
-        log_progress(&format!("{goal}: {:.0}", samples.median().unwrap_or_default()));
-        figures.extend(figure(goal, description, &samples, "1/s", Some(target)));
+        let state = pending_cluster(5_000, REPLICAS, rules).context(metric)?;
+        let samples = (0..trials)
+            .map(|_| measure_decision_rate(&state))
+            .collect::<Result<Samples>>()
+            .context(metric)?;
+        log_progress(&format!("{metric}: {:.0}", samples.median().unwrap_or_default()));
+        figures.extend(figure(metric, description, &samples, "1/s", Some(target)));
     }
     let state = converged_cluster()?;
     let heartbeats = Heartbeats::new(NOW);
@@ -46,9 +48,9 @@ pub fn run(trials: usize) -> Result<Vec<Figure>> {
     let idle = |control_loop: &mut ControlLoop| {
         let started_at = thread_cpu_time();
         let plan = control_loop.reconcile(&state, &heartbeats, NOW);
-        let took = (thread_cpu_time() - started_at).as_secs_f64() * 1_000.0;
+        let elapsed_ms = (thread_cpu_time() - started_at).as_secs_f64() * 1_000.0;
         ensure!(plan.changes.is_empty(), "reconciling a converged cluster produced changes");
-        Ok(took)
+        Ok(elapsed_ms)
     };
     for _ in 0..trials {
         // A new leader examines the whole state in its first reconcile pass.
@@ -72,13 +74,13 @@ fn thread_cpu_time() -> Duration {
 }
 
 fn figure(
-    goal: &'static str,
+    metric: &'static str,
     description: &'static str,
     samples: &Samples,
     unit: &'static str,
     target: Option<&'static str>,
 ) -> Option<Figure> {
-    let figure = Figure::new(goal, description, Stat::Median, samples, unit)?;
+    let figure = Figure::new(metric, description, Stat::Median, samples, unit)?;
     let figure = match target {
         Some(target) => figure.target(target),
         None => figure,
@@ -104,10 +106,10 @@ fn anti_affinity(task: &mut TaskSpec, number: usize) {
 fn measure_decision_rate(state: &State) -> Result<f64> {
     let started_at = thread_cpu_time();
     let plan = tick(state, &Heartbeats::new(NOW), NOW);
-    let took = thread_cpu_time() - started_at;
+    let elapsed = thread_cpu_time() - started_at;
     let decided = plan.changes.iter().filter(|change| matches!(change, Change::Assign { .. })).count();
     ensure!(decided == SERVICES * REPLICAS as usize, "only {decided} tasks were scheduled");
-    Ok(decided as f64 / took.as_secs_f64())
+    Ok(decided as f64 / elapsed.as_secs_f64())
 }
 
 /// A cluster whose nodes have just become available, so that all tasks wait for one.

@@ -74,10 +74,10 @@ async fn time_command(testbed: &Testbed, node: &str, args: &[&str]) -> Result<f6
     command.args(["--socket", &socket]).args(args);
     let started_at = Instant::now();
     let output = tokio::task::spawn_blocking(move || command.output()).await??;
-    let took = started_at.elapsed().as_secs_f64() * 1e3;
+    let elapsed_ms = started_at.elapsed().as_secs_f64() * 1e3;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "`rswarm {}` failed: {stderr}", args.join(" "));
-    Ok(took)
+    Ok(elapsed_ms)
 }
 
 /// Waits until every service has a running task.

@@ -54,7 +54,7 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
     testbed.wait_for_replicas(&leader, CLIENT_SERVICE, u32::from(NODES)).await?;
     let namespaces = client_namespaces(testbed, &leader).await?;
 
-    let (mut took, mut rejected) = (Samples::default(), Samples::default());
+    let (mut durations, mut rejected) = (Samples::default(), Samples::default());
     for number in 1..=trials {
         testbed.create(&leader, &spec).await?;
         testbed.wait_for_replicas(&leader, SERVICE, REPLICAS).await?;
@@ -70,14 +70,21 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
         log_progress(&format!(
             "task killed, {number} of {trials}: the last connection went to it after {last:.1} ms; {failed} of {total} failed"
         ));
-        took.push(last);
+        durations.push(last);
         rejected.push(failed as f64);
         testbed.remove(&leader, SERVICE).await?;
     }
     testbed.remove(&leader, CLIENT_SERVICE).await?;
     Ok(figures([
-        ("overlay.exit.p50_ms", "task killed: until no node of five connects to it", Median, &took, "ms", ""),
-        ("overlay.exit.p99_ms", "the same, 99th percentile", P99, &took, "ms", "<=50"),
+        (
+            "overlay.exit.p50_ms",
+            "task killed: until no node of five connects to it",
+            Median,
+            &durations,
+            "ms",
+            "",
+        ),
+        ("overlay.exit.p99_ms", "the same, 99th percentile", P99, &durations, "ms", "<=50"),
         ("overlay.exit.refused", "refused connections per trial", Median, &rejected, "count", ""),
     ]))
 }

@@ -119,8 +119,9 @@ impl Testbed {
             std::fs::read(format!("/proc/{}/cmdline", self.daemon_pid("n1")?)).context("n1 has exited")?;
         let args = split(&cmdline);
         let at = args.iter().position(|arg| arg == "--cgroup-parent").context("n1 has no cgroup")?;
-        let own = args.get(at + 1).context("n1 has no cgroup")?;
-        let (lab, _) = own.trim_matches('/').rsplit_once('/').context("the cgroup of n1 has no parent")?;
+        let node_cgroup = args.get(at + 1).context("n1 has no cgroup")?;
+        let (lab, _) =
+            node_cgroup.trim_matches('/').rsplit_once('/').context("the cgroup of n1 has no parent")?;
         Ok(lab.to_owned())
     }
 

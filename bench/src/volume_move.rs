@@ -55,7 +55,7 @@ fn measure(lab: &Lab, mut endpoints: [Endpoint; 2], ingress: Ipv4Addr, trials: u
     rswarm(endpoints[0].name, &format!("volume import data {}", seed.display()))?;
     fs::remove_dir_all(seed)?;
 
-    let [mut ours, mut tar, mut ratio, mut memory, mut downtime] = <[Samples; 5]>::default();
+    let [mut rswarm_times, mut tar, mut ratio, mut memory, mut downtime] = <[Samples; 5]>::default();
     for trial in 0..2 * trials {
         let [source, target] = &endpoints;
         let relocate = || {
@@ -64,24 +64,24 @@ fn measure(lab: &Lab, mut endpoints: [Endpoint; 2], ingress: Ipv4Addr, trials: u
         };
         if trial < trials {
             let (tar_time, before) = (time_tar_copy(source, target)?, anonymous_bytes(&endpoints));
-            let (took, sizes) = sample_during(relocate, || Some(anonymous_bytes(&endpoints)));
-            let took = took?;
-            log_progress(&format!("to {}: rswarm {took:.2?}, tar {tar_time:.2?}", target.name));
-            ours.push(VOLUME_BYTES as f64 / 1e6 / took.as_secs_f64());
+            let (elapsed, sizes) = sample_during(relocate, || Some(anonymous_bytes(&endpoints)));
+            let elapsed = elapsed?;
+            log_progress(&format!("to {}: rswarm {elapsed:.2?}, tar {tar_time:.2?}", target.name));
+            rswarm_times.push(VOLUME_BYTES as f64 / 1e6 / elapsed.as_secs_f64());
             tar.push(VOLUME_BYTES as f64 / 1e6 / tar_time.as_secs_f64());
-            ratio.push(tar_time.as_secs_f64() / took.as_secs_f64());
+            ratio.push(tar_time.as_secs_f64() / elapsed.as_secs_f64());
             memory.push(sizes.into_iter().max().unwrap_or(before).saturating_sub(before) as f64 / 1e6);
         } else {
             if trial == trials {
                 let options = format!("--name db --mount src=data,dst=/data --publish {PORT}:80");
                 rswarm("n1", &format!("service create {options} rswarm/demo --rows /data/rows"))?;
             }
-            let (took, writes) = sample_during(relocate, || append(ingress).then(Instant::now));
+            let (elapsed, writes) = sample_during(relocate, || append(ingress).then(Instant::now));
             let longest =
                 writes.windows(2).map(|pair| pair[1] - pair[0]).max().context("no write succeeded")?;
             log_progress(&format!(
                 "to {} under load: {:.2?}, of which {longest:.2?} without writes",
-                target.name, took?
+                target.name, elapsed?
             ));
             downtime.push(longest.as_secs_f64());
         }
@@ -90,7 +90,7 @@ fn measure(lab: &Lab, mut endpoints: [Endpoint; 2], ingress: Ipv4Addr, trials: u
         endpoints.swap(0, 1);
     }
     Ok(figures([
-        ("volume.move_mbps", "moving a 1 GB volume, end to end", Stat::Median, &ours, "MB/s", ""),
+        ("volume.move_mbps", "moving a 1 GB volume, end to end", Stat::Median, &rswarm_times, "MB/s", ""),
         ("volume.tar_mbps", "the same by tar over TCP, with a sync", Stat::Median, &tar, "MB/s", ""),
         (
             "volume.move_vs_tar",
@@ -170,8 +170,8 @@ fn time_tar_copy(source: &Endpoint, target: &Endpoint) -> Result<Duration> {
     let received = Command::new("tar").arg("-xC").arg(&to).stdin(input).status();
     ensure!(sender.wait()?.success() && received?.success(), "tar has failed");
     flush()?;
-    let took = started_at.elapsed();
+    let elapsed = started_at.elapsed();
     fs::remove_dir_all(&to)?;
     flush()?;
-    Ok(took)
+    Ok(elapsed)
 }

@@ -156,8 +156,11 @@ impl Tree for Listing {
     fn names(&self, directory: &Path) -> Result<Vec<OsString>> {
         let prefix = directory.join("").into_os_string();
         let following = self.0.range::<OsString, _>((Bound::Included(&prefix), Bound::Unbounded));
-        let below = following.map_while(|(path, _)| path.as_bytes().strip_prefix(prefix.as_bytes()));
-        Ok(below.filter(|name| !name.contains(&b'/')).map(|name| OsStr::from_bytes(name).into()).collect())
+        let descendants = following.map_while(|(path, _)| path.as_bytes().strip_prefix(prefix.as_bytes()));
+        Ok(descendants
+            .filter(|name| !name.contains(&b'/'))
+            .map(|name| OsStr::from_bytes(name).into())
+            .collect())
     }
 }
 
@@ -171,11 +174,11 @@ impl Uploader<'_> {
         };
         Progress::track(self.session, name, Lines::default(), |progress| {
             progress.start("");
-            let (mut done, total) = (0, files.iter().map(|file| file.size).sum());
+            let (mut done_bytes, total) = (0, files.iter().map(|file| file.size).sum());
             self.cache.check_space(total)?;
             let mut report = |bytes| {
-                done += bytes;
-                progress.transferred(done, total);
+                done_bytes += bytes;
+                progress.transferred(done_bytes, total);
             };
             files.chunks_mut(FILES_PER_REQUEST).try_for_each(|files| self.upload_batch(files, &mut report))
         })
@@ -187,14 +190,16 @@ impl Uploader<'_> {
         let (temp, mut next, mut partial) = (self.cache.temp_path(), 0, None);
         self.session.request_parts(request, &mut |reply| {
             for chunk in reply.chunks {
-                let listed = files.get_mut(next).context("the client sent more files than requested")?;
-                let changed = || format!("`{}` changed during the build: try again", listed.path.display());
+                let requested_file =
+                    files.get_mut(next).context("the client sent more files than requested")?;
+                let changed =
+                    || format!("`{}` changed during the build: try again", requested_file.path.display());
                 let (mut file, mut hasher, mut size) = match partial.take() {
                     Some(partial) => partial,
                     None => (File::create_new(&temp.0)?, ring::digest::Context::new(&SHA256), 0),
                 };
                 size += chunk.data.len() as u64;
-                ensure!(size <= listed.size, changed());
+                ensure!(size <= requested_file.size, changed());
                 file.write_all(&chunk.data).context("cannot write to the build cache")?;
                 hasher.update(&chunk.data);
                 report(chunk.data.len() as u64);
@@ -203,9 +208,12 @@ impl Uploader<'_> {
                     continue;
                 }
                 let hash: Sha256 = hasher.finish().as_ref().try_into()?;
-                ensure!(size == listed.size && [hash, UNKNOWN_HASH].contains(&listed.hash), changed());
+                ensure!(
+                    size == requested_file.size && [hash, UNKNOWN_HASH].contains(&requested_file.hash),
+                    changed()
+                );
                 self.cache.insert_file(&temp, &file, &hash)?;
-                listed.hash = hash;
+                requested_file.hash = hash;
                 next += 1;
             }
             Ok(())

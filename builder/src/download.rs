@@ -115,13 +115,13 @@ async fn save(
     ensure!(total <= bytes_max, too_large());
     let cannot_write = || format!("cannot write {}", to.display());
     let mut file = tokio::fs::File::create(to).await.with_context(cannot_write)?;
-    let mut done = 0;
+    let mut done_bytes = 0;
     while let Some(frame) = with_idle_timeout(response.body_mut().frame()).await? {
         let Ok(data) = frame.context("the transfer was interrupted")?.into_data() else { continue };
-        done += data.len() as u64;
-        ensure!(done <= bytes_max, too_large());
+        done_bytes += data.len() as u64;
+        ensure!(done_bytes <= bytes_max, too_large());
         file.write_all(&data).await.with_context(cannot_write)?;
-        report(done, total);
+        report(done_bytes, total);
     }
     file.flush().await.with_context(cannot_write)?;
     Ok(Download { etag, modified_seconds: modified.map(|time| time.as_second()) })

@@ -36,9 +36,9 @@ pub fn export(build: &Build, rootfs: &Rootfs) -> Result<pb::BuildResult> {
             modified_max: plan.source_date_epoch,
             ..Default::default()
         };
-        let (session, done) = (build.session, AtomicU64::new(0));
+        let (session, done_bytes) = (build.session, AtomicU64::new(0));
         let report = |bytes| {
-            progress.transferred(done.fetch_add(bytes, Ordering::Relaxed) + bytes, 0);
+            progress.transferred(done_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes, 0);
             session.check_canceled().map_err(io::Error::other)
         };
 
@@ -102,9 +102,9 @@ impl NewImage {
             image.layers = image.writer.base_layers(&base.image)?;
             image.history = base.document["history"].as_array().cloned().unwrap_or_default();
             // Tools match history entries to layers by counting.
-            let described = image.history.iter().filter(|entry| entry["empty_layer"] != true).count();
+            let history_layers = image.history.iter().filter(|entry| entry["empty_layer"] != true).count();
             let created = base.document["created"].as_str().unwrap_or("1970-01-01T00:00:00Z");
-            image.history.extend((described..image.layers.len()).map(|_| json!({"created": created})));
+            image.history.extend((history_layers..image.layers.len()).map(|_| json!({"created": created})));
         }
         Ok(image)
     }

@@ -47,10 +47,10 @@ impl BaseImage {
                 _ => None,
             };
             let mismatch =
-                |found: &Platform| format!("the image `{}` is for {found}, not {platform}", name.reference);
+                |actual: &Platform| format!("the image `{}` is for {actual}, not {platform}", name.reference);
             let mut pulled = pull(node, session, &name.reference.parse()?, &platform, progress);
-            if let Some(found) = &other_platform {
-                pulled = pulled.with_context(|| format!("on this node, {}", mismatch(found)));
+            if let Some(actual) = &other_platform {
+                pulled = pulled.with_context(|| format!("on this node, {}", mismatch(actual)));
             }
             let base = Self::lease(store, pulled?)?;
             if platform.architecture != base.platform.architecture {

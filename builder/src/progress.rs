@@ -52,9 +52,9 @@ impl<'a> Progress<'a> {
 
     /// Reports that the step waits for something; it can still turn out to be cached.
     pub fn report_waiting(&self, reason: &str) {
-        let former = std::mem::replace(&mut lock(&self.step).reason, reason.into());
+        let previous = std::mem::replace(&mut lock(&self.step).reason, reason.into());
         self.set_state(State::Running);
-        lock(&self.step).reason = former;
+        lock(&self.step).reason = previous;
     }
 
     /// Reports the progress of a transfer, without blocking.

@@ -111,9 +111,9 @@ const END: usize = 0;
 impl Events {
     fn new(operations: &[Operation]) -> Self {
         let requested = |at: usize| (operations[at].asked, false, at);
-        let answered = |at: usize| (operations[at].answered.unwrap_or(u64::MAX), true, at);
+        let response_event = |at: usize| (operations[at].answered.unwrap_or(u64::MAX), true, at);
         let mut sorted: Vec<(u64, bool, usize)> =
-            (0..operations.len()).flat_map(|at| [requested(at), answered(at)]).collect();
+            (0..operations.len()).flat_map(|at| [requested(at), response_event(at)]).collect();
         sorted.sort_unstable();
         let count = sorted.len() + 1;
         let mut response = vec![END; operations.len()];
@@ -154,7 +154,7 @@ impl Events {
 
 fn check_register(register: u64, operations: &[Operation]) -> Result<(), CheckError> {
     let mut events = Events::new(operations);
-    let mut done = vec![0_u64; operations.len().div_ceil(64)];
+    let mut linearized = vec![0_u64; operations.len().div_ceil(64)];
     let mut visited: HashSet<(Vec<u64>, u64)> = HashSet::new();
     let mut order: Vec<(usize, u64)> = Vec::new();
     let mut value = 0;
@@ -164,14 +164,14 @@ fn check_register(register: u64, operations: &[Operation]) -> Result<(), CheckEr
         let (operation, is_response) = events.of[at];
         if !is_response {
             let after = operations[operation].act.apply(value);
-            done[operation / 64] ^= 1 << (operation % 64);
-            if let Some(after) = after.filter(|after| visited.insert((done.clone(), *after))) {
+            linearized[operation / 64] ^= 1 << (operation % 64);
+            if let Some(after) = after.filter(|after| visited.insert((linearized.clone(), *after))) {
                 order.push((at, value));
                 value = after;
                 events.remove_operation(at);
                 at = events.next[END];
             } else {
-                done[operation / 64] ^= 1 << (operation % 64);
+                linearized[operation / 64] ^= 1 << (operation % 64);
                 at = events.next[at];
             }
             if visited.len() > STATES_MAX {
@@ -188,7 +188,7 @@ fn check_register(register: u64, operations: &[Operation]) -> Result<(), CheckEr
             return Err(CheckError::Impossible { register, explained: best.0, of: operations.len(), stuck });
         };
         let undone = events.of[last].0;
-        done[undone / 64] ^= 1 << (undone % 64);
+        linearized[undone / 64] ^= 1 << (undone % 64);
         value = before;
         events.restore_operation(last);
         at = events.next[last];

@@ -278,7 +278,7 @@ fn check_placement(step: &Step<'_>) -> CheckResult {
                 node.hostname
             ));
         }
-        if task.slot.node().is_some_and(|own| own != node.id) {
+        if task.slot.node().is_some_and(|slot_node| slot_node != node.id) {
             return fail(format!("{} was assigned to {}", task.name(), node.hostname));
         }
         if let Some(unmet) = task.spec.placement.constraints.iter().find(|c| !meets(node, c)) {
@@ -295,8 +295,8 @@ fn meets(node: &Node, constraint: &Constraint) -> bool {
         "arm64" | "aarch64" => "aarch64".to_owned(),
         other => other.to_owned(),
     };
-    let one = |value: &String| {
-        let (is, wanted) = match &constraint.key {
+    let matches_value = |value: &String| {
+        let (actual, expected) = match &constraint.key {
             ConstraintKey::NodeId => (node.id.to_string(), value.clone()),
             ConstraintKey::Hostname => (node.hostname.clone(), value.clone()),
             ConstraintKey::Role => (node.role.to_string(), value.clone()),
@@ -307,9 +307,9 @@ fn meets(node: &Node, constraint: &Constraint) -> bool {
             ConstraintKey::PlatformOs => (node.description.os.clone(), value.clone()),
             ConstraintKey::PlatformArch => (arch(&node.description.arch), arch(value)),
         };
-        is.eq_ignore_ascii_case(&wanted)
+        actual.eq_ignore_ascii_case(&expected)
     };
-    constraint.values.iter().any(one) == (constraint.op == ConstraintOp::Equal)
+    constraint.values.iter().any(matches_value) == (constraint.op == ConstraintOp::Equal)
 }
 
 fn check_one_desired_task(view: &ClusterView<'_>) -> CheckResult {
@@ -384,7 +384,7 @@ fn check_slots_reserved(step: &Step<'_>) -> CheckResult {
         else {
             continue;
         };
-        let holds = [before, after]
+        let reserves_slots = [before, after]
             .iter()
             .all(|service| service.spec.task.on_node_loss.is_some_and(|loss| loss != OnNodeLoss::Replace));
         let kept = |state: &State, task: &Task| {
@@ -401,7 +401,7 @@ fn check_slots_reserved(step: &Step<'_>) -> CheckResult {
                 && kept(step.before, task)
                 && step.after.task(task.id).is_some_and(|task| kept(step.after, task))
         };
-        if let Some(task) = step.before.tasks_of(new.service).find(kept).filter(|_| holds) {
+        if let Some(task) = step.before.tasks_of(new.service).find(kept).filter(|_| reserves_slots) {
             return fail(format!("{} is replaced, though {} still reserves the slot", task.name(), task.id));
         }
     }
@@ -410,10 +410,10 @@ fn check_slots_reserved(step: &Step<'_>) -> CheckResult {
 
 fn reserved(state: &State, node: NodeId) -> Resources {
     state.tasks_on(node).filter(|task| task.is_live()).fold(Resources::default(), |sum, task| {
-        let more = task.spec.resources.reservations;
+        let reservations = task.spec.resources.reservations;
         Resources {
-            nano_cpus: sum.nano_cpus + more.nano_cpus,
-            memory_bytes: sum.memory_bytes + more.memory_bytes,
+            nano_cpus: sum.nano_cpus + reservations.nano_cpus,
+            memory_bytes: sum.memory_bytes + reservations.memory_bytes,
         }
     })
 }
@@ -429,7 +429,7 @@ fn check_capacity(state: &State) -> CheckResult {
 }
 
 fn check_addresses(state: &State) -> CheckResult {
-    let mut held: BTreeSet<(NetworkId, Ipv4Addr)> = BTreeSet::new();
+    let mut allocated: BTreeSet<(NetworkId, Ipv4Addr)> = BTreeSet::new();
     let tasks = state.tasks().filter(|task| task.is_live());
     let of_tasks =
         tasks.flat_map(|task| task.addresses.iter().map(|(network, at)| (*network, *at, task.name())));
@@ -439,15 +439,16 @@ fn check_addresses(state: &State) -> CheckResult {
     let of_gateways =
         state.gateway_addresses().map(|(node, network, at)| (network, at, format!("the gateway of {node}")));
     for (network, address, holder) in of_tasks.chain(of_services).chain(of_gateways) {
-        if !held.insert((network, address)) {
+        if !allocated.insert((network, address)) {
             return fail(format!("{address} of network {network} is held twice, once by {holder}"));
         }
         let Some(network) = state.network(network) else {
             return fail(format!("{holder} has {address} on a network that is gone"));
         };
         let last = network.subnet.nth_address(network.subnet.size() - 1);
-        let special = address == network.gateway || address == network.subnet.base() || Some(address) == last;
-        if !network.subnet.contains(address) || special {
+        let is_reserved =
+            address == network.gateway || address == network.subnet.base() || Some(address) == last;
+        if !network.subnet.contains(address) || is_reserved {
             return fail(format!("{holder} has {address} on {} ({})", network.name, network.subnet));
         }
     }
@@ -470,13 +471,13 @@ fn check_ports(state: &State) -> CheckResult {
 }
 
 fn check_networks(state: &State) -> CheckResult {
-    let all: Vec<_> = state.networks().collect();
-    for (position, one) in all.iter().enumerate() {
+    let networks: Vec<_> = state.networks().collect();
+    for (position, network) in networks.iter().enumerate() {
         let clash = |other: &&std::sync::Arc<rswarm_control::model::Network>| {
-            other.subnet.overlaps(one.subnet) || other.vni == one.vni || other.name == one.name
+            other.subnet.overlaps(network.subnet) || other.vni == network.vni || other.name == network.name
         };
-        if let Some(other) = all[..position].iter().find(|other| clash(other)) {
-            return fail(format!("{} and {} share a subnet, a VNI or a name", one.name, other.name));
+        if let Some(other) = networks[..position].iter().find(|other| clash(other)) {
+            return fail(format!("{} and {} share a subnet, a VNI or a name", network.name, other.name));
         }
     }
     Ok(())
@@ -617,12 +618,12 @@ fn check_converged(view: &ClusterView<'_>) -> CheckResult {
             tasks.sort_by_key(|task| task.meta.number);
             let is_active = |task: &Task| !is_lost(state, task) && task.is_live() && task.is_wanted();
             let runs = tasks.iter().any(|task| is_active(task) && task.observed == Observed::Running);
-            let waits =
+            let has_pending =
                 tasks.iter().any(|task| is_active(task) && task.node.is_none() && !task.note.is_empty());
             let policy = &service.spec.task.restart;
             let restarts_exhausted = tasks.iter().all(|task| !task.is_live())
                 && (policy.condition != RestartCondition::Any || policy.max_attempts.is_some());
-            if !(runs || waits || restarts_exhausted) {
+            if !(runs || has_pending || restarts_exhausted) {
                 let last = tasks.last().map(|task| (task.observed, task.desired, task.start_at));
                 return fail(format!("{name}.{slot} is not running and reports no reason: {last:?}"));
             }
@@ -643,10 +644,11 @@ fn check_job_converged(
     slots: &BTreeMap<Slot, Vec<&std::sync::Arc<Task>>>,
 ) -> CheckResult {
     let name = &service.spec.name;
-    let done =
+    let has_completed =
         |tasks: &Vec<&std::sync::Arc<Task>>| tasks.iter().any(|task| task.observed == Observed::Completed);
     let is_active = |task: &Task| task.is_live() && task.is_wanted() && !is_lost(state, task);
-    let mut idle = slots.values().filter(|tasks| !done(tasks) && !tasks.iter().any(|task| is_active(task)));
+    let mut idle =
+        slots.values().filter(|tasks| !has_completed(tasks) && !tasks.iter().any(|task| is_active(task)));
     if service.expired_at.is_some() {
         let runs = slots.values().flatten().find(|task| is_active(task));
         return runs.map_or(Ok(()), |task| fail(format!("{} outlives its job's deadline", task.name())));
@@ -656,7 +658,7 @@ fn check_job_converged(
         _ => state.nodes().all(|n| !is_eligible(n, service) || slots.contains_key(&Slot::Node(n.id))),
     };
     let has_deadline = !service.spec.mode.deadline().is_zero();
-    if has_deadline && !slots.values().all(done) {
+    if has_deadline && !slots.values().all(has_completed) {
         return fail(format!("{name} is not over yet, and its deadline is still to come"));
     }
     let active = slots.values().any(|tasks| tasks.iter().any(|task| is_active(task)));
@@ -686,9 +688,9 @@ fn check_jobs_not_rerun(step: &Step<'_>) -> CheckResult {
             let tasks = state.tasks_of(new.service).filter(|task| task.spec_version == new.spec_version);
             tasks.filter(|task| task.desired != Desired::Remove).cloned().collect::<Vec<_>>()
         };
-        let done =
+        let is_completed =
             |task: &std::sync::Arc<Task>| task.slot == new.slot && task.observed == Observed::Completed;
-        if of_run(step.before).iter().any(done) {
+        if of_run(step.before).iter().any(is_completed) {
             return fail(format!("{}.{} is run again", service.spec.name, new.slot));
         }
         let active = |state: &State| {
@@ -731,8 +733,9 @@ fn check_blocked_service(state: &State, service: &Service) -> CheckResult {
             tasks.filter(|task| !is_lost(state, task)).map(|task| task.slot).collect();
         Some(slots.len() >= other.effective_mode().replicas()? as usize)
     };
-    let mut others = service.spec.depends_on.iter();
-    match others.all(|(name, condition)| *condition != Condition::Completed && runs(name) == Some(true)) {
+    let mut dependencies = service.spec.depends_on.iter();
+    match dependencies.all(|(name, condition)| *condition != Condition::Completed && runs(name) == Some(true))
+    {
         true => fail(format!("{} is blocked although all its dependencies are running", service.spec.name)),
         false => Ok(()),
     }
@@ -763,9 +766,10 @@ fn check_failures_stop_updates(step: &Step<'_>) -> CheckResult {
         let mut touched: BTreeMap<Slot, bool> = BTreeMap::new();
         for task in before.tasks_of(service.id).filter(|task| task.desired != Desired::Remove) {
             let is_new = task.spec_version == service.spec_version && task.meta.created_at >= status.since;
-            let ended = matches!(task.observed, Observed::Completed | Observed::Failed | Observed::Rejected);
-            let ran = task.status.running_at.map(|started_at| task.status.at.since(started_at));
-            let failed = is_new && ended && ran.is_none_or(|ran| ran < config.monitor);
+            let has_exited =
+                matches!(task.observed, Observed::Completed | Observed::Failed | Observed::Rejected);
+            let run_time = task.status.running_at.map(|started_at| task.status.at.since(started_at));
+            let failed = is_new && has_exited && run_time.is_none_or(|run_time| run_time < config.monitor);
             let outdated = task.is_live() && task.spec_version != service.spec_version;
             if is_new || outdated {
                 *touched.entry(task.slot).or_default() |= failed;
@@ -773,9 +777,9 @@ fn check_failures_stop_updates(step: &Step<'_>) -> CheckResult {
         }
         let failures = touched.values().filter(|failed| **failed).count();
         if replaced && failures * 1000 > touched.len() * usize::from(config.max_failure_permille) {
-            let of = touched.len();
+            let slot_count = touched.len();
             return fail(format!(
-                "{} keeps updating with {failures} failures in {of} slots",
+                "{} keeps updating with {failures} failures in {slot_count} slots",
                 service.spec.name
             ));
         }
@@ -798,14 +802,14 @@ fn check_pending_tasks(view: &ClusterView<'_>) -> CheckResult {
         let ports = service.into_iter().flat_map(|service| &service.endpoint.ports);
         ports.filter(|port| port.mode == PortMode::Host).map(|port| (port.published, port.protocol)).collect()
     };
-    let waits = |task: &&std::sync::Arc<Task>| task.observed == Observed::Pending && task.is_wanted();
-    for task in state.tasks().filter(|task| waits(task) && !rules::has_affinity_rules(state, task)) {
+    let is_pending = |task: &&std::sync::Arc<Task>| task.observed == Observed::Pending && task.is_wanted();
+    for task in state.tasks().filter(|task| is_pending(task) && !rules::has_affinity_rules(state, task)) {
         let (requested, ports) = (task.spec.resources.reservations, host_ports(task));
         let fits = |node: &&std::sync::Arc<Node>| {
             let (used, capacity) = (reserved(state, node.id), node.description.capacity);
             node.status == NodeStatus::Ready
                 && node.availability == Availability::Active
-                && task.slot.node().is_none_or(|own| own == node.id)
+                && task.slot.node().is_none_or(|slot_node| slot_node == node.id)
                 && rules::allows_placement(state, node, task)
                 && task.spec.placement.constraints.iter().all(|constraint| meets(node, constraint))
                 && used.nano_cpus + requested.nano_cpus <= capacity.nano_cpus
@@ -845,13 +849,14 @@ fn check_drained_nodes(view: &ClusterView<'_>) -> CheckResult {
 
 fn check_history_limit(view: &ClusterView<'_>) -> CheckResult {
     let limit = view.state.cluster().map_or(0, |cluster| cluster.settings.task_history_limit);
-    let mut ended: BTreeMap<_, u32> = BTreeMap::new();
+    let mut finished_counts: BTreeMap<_, u32> = BTreeMap::new();
     for task in view.state.tasks().filter(|task| !task.is_live()) {
         let policy = &task.spec.restart;
-        let counted = policy.max_attempts.filter(|_| !policy.window.is_zero()).map_or(0, |max| max + 1);
-        let count = ended.entry((task.service, task.slot)).or_default();
+        let restart_history =
+            policy.max_attempts.filter(|_| !policy.window.is_zero()).map_or(0, |max| max + 1);
+        let count = finished_counts.entry((task.service, task.slot)).or_default();
         *count += 1;
-        if *count > limit.max(counted).max(1) {
+        if *count > limit.max(restart_history).max(1) {
             return fail(format!("{} terminated tasks of {} are retained", count, task.name()));
         }
     }

@@ -41,8 +41,8 @@ impl Ca {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         if self.finish {
-            let ended = client.control.end_rotation(pb::EndRotationRequest {}).await;
-            ended.into_message().context("cannot finish the rotation")?;
+            let response = client.control.end_rotation(pb::EndRotationRequest {}).await;
+            response.into_message().context("cannot finish the rotation")?;
             writeln!(cx.out, "The old root certificate is no longer trusted.")?;
             return Ok(());
         }
@@ -102,20 +102,23 @@ impl Ca {
         }
         if !self.quiet {
             progress.clear(&mut cx.err)?;
-            let took = Duration::from_millis(started.elapsed().as_millis() as u64);
+            let elapsed = Duration::from_millis(started.elapsed().as_millis() as u64);
             writeln!(
                 cx.err,
                 "all nodes have certificates from the new root, and the old root is no longer trusted ({})",
-                format_duration(took)
+                format_duration(elapsed)
             )?;
         }
         Ok(())
     }
 
     fn timeout_failure(&self, last: &pb::RotationProgress) -> Failure {
-        let waits = progress_lines(last, now_ms()).into_iter().next_back().unwrap_or_default();
-        let message =
-            format!("the rotation did not finish within {}: {}", format_duration(self.timeout), waits.trim());
+        let last_line = progress_lines(last, now_ms()).into_iter().next_back().unwrap_or_default();
+        let message = format!(
+            "the rotation did not finish within {}: {}",
+            format_duration(self.timeout),
+            last_line.trim()
+        );
         Failure::new(ExitStatus::TimedOut, message).with_help(
             "it continues in the background; bring unreachable nodes back online, remove them with `rswarm node \
              rm --force`, or finish without them with `rswarm ca --finish`",
@@ -171,11 +174,11 @@ fn progress_lines(progress: &pb::RotationProgress, now_ms: u64) -> Vec<String> {
         format!("{}{since}", node.hostname)
     });
     let names: Vec<String> = names.collect();
-    let more = (*awaited_count as usize).saturating_sub(names.len());
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    let omitted = (*awaited_count as usize).saturating_sub(names.len());
+    let omitted = if omitted > 0 { format!(" and {omitted} more") } else { String::new() };
     if !names.is_empty() {
         let until = if *signs { "finishing" } else { "signing with the new root" };
-        lines.push(format!("before {until}, waiting for {}{more}", names.join(", ")));
+        lines.push(format!("before {until}, waiting for {}{omitted}", names.join(", ")));
     }
     lines
 }

@@ -150,14 +150,14 @@ impl Context {
         )
     }
 
-    /// Asks whether to remove `what`.
-    pub fn confirm_removal(&mut self, what: &str) -> Result<bool> {
+    /// Asks whether to remove `description`.
+    pub fn confirm_removal(&mut self, description: &str) -> Result<bool> {
         if !io::stdin().is_terminal() {
             let failure =
                 Failure::usage_error("cannot prompt for confirmation: standard input is not a terminal");
             return Err(failure.with_help("use --force to skip the prompt").into());
         }
-        writeln!(self.err, "WARNING! This will remove {what}")?;
+        writeln!(self.err, "WARNING! This will remove {description}")?;
         write!(self.err, "Are you sure you want to continue? [y/N] ")?;
         self.err.flush()?;
         let mut line = String::new();
@@ -199,18 +199,18 @@ impl Context {
         }
     }
 
-    /// Runs `act` for each object, continuing after failures.
+    /// Runs `action` for each object, continuing after failures.
     ///
     /// # Errors
     /// Returns the last error and prints the earlier ones.
     pub async fn run_for_each<T>(
         &mut self,
         objects: &[T],
-        mut act: impl AsyncFnMut(&mut Self, &T) -> Result<()>,
+        mut action: impl AsyncFnMut(&mut Self, &T) -> Result<()>,
     ) -> Result<()> {
         let mut last_error = None;
         for object in objects {
-            if let Err(error) = act(self, object).await {
+            if let Err(error) = action(self, object).await {
                 self.record_error(&mut last_error, error)?;
             }
         }

@@ -28,8 +28,8 @@ pub struct Down {
 impl Down {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         if self.volumes && self.wait.is_detached() {
-            let why = "--volumes cannot be used with --detach: it must wait for the tasks to stop";
-            return Err(Failure::usage_error(why).into());
+            let message = "--volumes cannot be used with --detach: it must wait for the tasks to stop";
+            return Err(Failure::usage_error(message).into());
         }
         let name = self.project.name(cx, &self.source)?;
         let mut client = cx.client().await?;

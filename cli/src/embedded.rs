@@ -71,7 +71,7 @@ async fn wait_for_drain(
     node: &str,
     places: &[pb::rehearsal::Place],
 ) -> Result<()> {
-    let (began, mut progress, mut retries) = (Instant::now(), cx.new_progress(), Retries::default());
+    let (started_at, mut progress, mut retries) = (Instant::now(), cx.new_progress(), Retries::default());
     // The name of a canary task has a suffix.
     let changed = places.iter().filter(|it| it.fate() != Fate::Stays);
     let changed = BTreeSet::from_iter(changed.filter_map(|it| it.name.split(' ').next()));
@@ -88,7 +88,7 @@ async fn wait_for_drain(
         retries = Retries::default();
         tasks.retain(|task| task.node_id == node);
         let lines = Vec::from_iter(tasks.iter().map(|task| format!("{}: {}", task.name, task.why)));
-        if !tasks.iter().any(leaves) || began.elapsed() > DRAIN_TIMEOUT {
+        if !tasks.iter().any(leaves) || started_at.elapsed() > DRAIN_TIMEOUT {
             break lines;
         }
         progress.redraw(&mut cx.err, lines)?;

@@ -110,11 +110,11 @@ impl Events {
 
 /// The event's attributes under Docker's names. Tasks use the same names as the containers of a Docker service.
 fn docker_attributes(event: &pb::Event) -> Vec<(String, String)> {
-    let mut all: Vec<(String, String)> =
+    let mut attributes: Vec<(String, String)> =
         event.attributes.iter().map(|attribute| (attribute.name.clone(), attribute.value.clone())).collect();
     let mut add = |name: &str, value: &str| {
         if !value.is_empty() {
-            all.push((name.to_owned(), value.to_owned()));
+            attributes.push((name.to_owned(), value.to_owned()));
         }
     };
     if event.service.is_empty() {
@@ -127,8 +127,8 @@ fn docker_attributes(event: &pb::Event) -> Vec<(String, String)> {
         add("com.docker.swarm.task.id", &event.id);
         add("com.docker.swarm.task.name", &format!("{}.{}", event.name, event.id));
     }
-    all.sort();
-    all
+    attributes.sort();
+    attributes
 }
 
 /// The name of the event's service: `web` of `web.1`.
@@ -138,32 +138,33 @@ fn service_name(event: &pb::Event) -> &str {
 
 /// Whether an event has the wanted action. As in Docker, `health_status` also matches
 /// `health_status: healthy`.
-fn is_action(action: &str, wanted: &str) -> bool {
-    action == wanted || action.split_once(':').is_some_and(|(kind, _)| kind == wanted)
+fn is_action(action: &str, expected: &str) -> bool {
+    action == expected || action.split_once(':').is_some_and(|(kind, _)| kind == expected)
 }
 
 fn matches(event: &pb::Event, filters: &[Filter]) -> bool {
-    let is = |kinds: &[&str], id: &str, name: &str, wanted: &str| {
-        kinds.contains(&event.r#type.as_str()) && (name == wanted || !id.is_empty() && id.starts_with(wanted))
+    let matches_object = |kinds: &[&str], id: &str, name: &str, value: &str| {
+        kinds.contains(&event.r#type.as_str()) && (name == value || !id.is_empty() && id.starts_with(value))
     };
     let tasks = ["container", "task"];
     let (id, name) = (event.id.as_str(), event.name.as_str());
     filter::matches_any(filters, "type", |kind| event.r#type == kind)
         && filter::matches_any(filters, "event", |action| is_action(&event.action, action))
         && filter::matches_any(filters, "scope", |scope| scope == "swarm")
-        && filter::matches_any(filters, "network", |wanted| is(&["network"], id, name, wanted))
-        && filter::matches_any(filters, "secret", |wanted| is(&["secret"], id, name, wanted))
-        && filter::matches_any(filters, "config", |wanted| is(&["config"], id, name, wanted))
-        && filter::matches_any(filters, "cron", |wanted| is(&["cron"], "", name, wanted))
-        && filter::matches_any(filters, "sync", |wanted| is(&["sync"], "", name, wanted))
-        && filter::matches_any(filters, "backup", |wanted| is(&["backup"], "", name, wanted))
-        && filter::matches_any(filters, "container", |wanted| is(&["container"], id, name, wanted))
-        && filter::matches_any(filters, "task", |wanted| is(&tasks, id, name, wanted))
-        && filter::matches_any(filters, "node", |wanted| {
-            is(&["node"], id, name, wanted) || is(&tasks, &event.node, "", wanted)
+        && filter::matches_any(filters, "network", |value| matches_object(&["network"], id, name, value))
+        && filter::matches_any(filters, "secret", |value| matches_object(&["secret"], id, name, value))
+        && filter::matches_any(filters, "config", |value| matches_object(&["config"], id, name, value))
+        && filter::matches_any(filters, "cron", |value| matches_object(&["cron"], "", name, value))
+        && filter::matches_any(filters, "sync", |value| matches_object(&["sync"], "", name, value))
+        && filter::matches_any(filters, "backup", |value| matches_object(&["backup"], "", name, value))
+        && filter::matches_any(filters, "container", |value| matches_object(&["container"], id, name, value))
+        && filter::matches_any(filters, "task", |value| matches_object(&tasks, id, name, value))
+        && filter::matches_any(filters, "node", |value| {
+            matches_object(&["node"], id, name, value) || matches_object(&tasks, &event.node, "", value)
         })
-        && filter::matches_any(filters, "service", |wanted| {
-            is(&["service"], id, name, wanted) || is(&tasks, &event.service, service_name(event), wanted)
+        && filter::matches_any(filters, "service", |value| {
+            matches_object(&["service"], id, name, value)
+                || matches_object(&tasks, &event.service, service_name(event), value)
         })
 }
 
@@ -180,20 +181,24 @@ fn format_event(event: &pb::Event) -> String {
 fn event_view(event: &pb::Event) -> Value {
     let attributes = docker_attributes(event);
     let image = attributes.iter().find(|(name, _)| name == "image").map(|(_, image)| image.clone());
-    let all = attributes.into_iter().map(|(name, value)| (name, value.into())).collect();
-    let whole = Struct::new("event");
-    let whole = match event.r#type.as_str() {
-        "container" => whole
+    let attribute_values = attributes.into_iter().map(|(name, value)| (name, value.into())).collect();
+    let view = Struct::new("event");
+    let view = match event.r#type.as_str() {
+        "container" => view
             .with("status", event.action.as_str())
             .with("id", event.id.as_str())
             .with("from", image.unwrap_or_default()),
         // Templates may name these fields for every event.
-        _ => whole.with_nonempty("status", "").with_nonempty("id", "").with_nonempty("from", ""),
+        _ => view.with_nonempty("status", "").with_nonempty("id", "").with_nonempty("from", ""),
     };
-    whole
-        .with("Type", event.r#type.as_str())
+    view.with("Type", event.r#type.as_str())
         .with("Action", event.action.as_str())
-        .with("Actor", Struct::new("actor").with("ID", event.id.as_str()).with("Attributes", Value::Map(all)))
+        .with(
+            "Actor",
+            Struct::new("actor")
+                .with("ID", event.id.as_str())
+                .with("Attributes", Value::Map(attribute_values)),
+        )
         .with("scope", "swarm")
         .with("time", event.at_ms / 1000)
         .with("timeNano", event.at_ms * 1_000_000)

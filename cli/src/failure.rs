@@ -40,18 +40,18 @@ pub struct Failure {
 
 impl Failure {
     /// A failure with this exit code.
-    pub fn new(exit: ExitStatus, what: impl Into<String>) -> Self {
-        Self { exit_status: exit, kind: ErrorKind::Invalid, message: what.into(), help: None }
+    pub fn new(exit: ExitStatus, message: impl Into<String>) -> Self {
+        Self { exit_status: exit, kind: ErrorKind::Invalid, message: message.into(), help: None }
     }
 
     /// A failure with the exit code [`ExitStatus::Failed`].
-    pub fn general(what: impl Into<String>) -> Self {
-        Self::new(ExitStatus::Failed, what)
+    pub fn general(message: impl Into<String>) -> Self {
+        Self::new(ExitStatus::Failed, message)
     }
 
     /// An invalid command line.
-    pub fn usage_error(what: impl Into<String>) -> Self {
-        Self::new(ExitStatus::Usage, what)
+    pub fn usage_error(message: impl Into<String>) -> Self {
+        Self::new(ExitStatus::Usage, message)
     }
 
     pub(crate) fn with_kind(self, kind: ErrorKind) -> Self {

@@ -67,11 +67,11 @@ impl Init {
         if response.is_err() {
             started.stop_unused_daemon(&mut client).await;
         }
-        let (what, render): (_, fn(&pb::InitResponse) -> String) = match self.force_new_cluster {
+        let (error_context, render): (_, fn(&pb::InitResponse) -> String) = match self.force_new_cluster {
             true => ("cannot force a new cluster", render_recovered),
             false => ("cannot initialize the cluster", render),
         };
-        let response = response.into_message().context(what)?;
+        let response = response.into_message().context(error_context)?;
         doctor::print_failed_checks(cx, &response.warnings)?;
         cx.print(&(render(&response) + &crate::autolock::unlock_instructions(&response.unlock_key)))
     }

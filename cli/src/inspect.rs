@@ -60,9 +60,11 @@ impl Inspect {
     }
 }
 
-async fn find(client: &mut Client, only: Option<ObjectKind>, name: &str) -> Result<Value> {
+async fn find(client: &mut Client, kind_filter: Option<ObjectKind>, name: &str) -> Result<Value> {
     let (mut prefix_match, mut first_error) = (None, None);
-    let kinds = ObjectKind::value_variants().iter().filter(|kind| only.is_none_or(|only| only == **kind));
+    let kinds = ObjectKind::value_variants()
+        .iter()
+        .filter(|kind| kind_filter.is_none_or(|kind_filter| kind_filter == **kind));
     for kind in kinds {
         match kind.find(client, name).await {
             Ok(Some(found)) if found.is_exact => return Ok(found.view),
@@ -98,7 +100,7 @@ impl ObjectKind {
 
     async fn find_object(self, client: &mut Client, name: &str) -> Result<Option<FoundObject>> {
         let names = vec![name.to_owned()];
-        let found = |view: Value, id: String, its_name: &str| FoundObject {
+        let make_object = |view: Value, id: String, its_name: &str| FoundObject {
             view,
             is_exact: id == name || its_name == name,
         };
@@ -109,12 +111,17 @@ impl ObjectKind {
                     return Ok(None);
                 };
                 let task: Task = decode_one(task)?;
-                Some(found(inspect_task(client, &task).await?, task.id.to_string(), &task.name()))
+                Some(make_object(inspect_task(client, &task).await?, task.id.to_string(), &task.name()))
             }
             Self::Service => {
                 let services: Vec<Service> = decode_all(client.services(&names).await?.services)?;
-                let inspected =
-                    |of: &Service| found(view::service::render_service(of), of.id.to_string(), &of.spec.name);
+                let inspected = |object: &Service| {
+                    make_object(
+                        view::service::render_service(object),
+                        object.id.to_string(),
+                        &object.spec.name,
+                    )
+                };
                 services.first().map(inspected)
             }
             Self::Node => {
@@ -123,16 +130,18 @@ impl ObjectKind {
             }
             Self::Network => {
                 let networks: Vec<Network> = decode_all(client.networks(&names).await?)?;
-                let inspected =
-                    |of: &Network| found(view::network::render_network(of), of.id.to_string(), &of.name);
+                let inspected = |object: &Network| {
+                    make_object(view::network::render_network(object), object.id.to_string(), &object.name)
+                };
                 networks.first().map(inspected)
             }
             Self::Volume => {
                 let request = pb::ListVolumesRequest::default();
                 let volumes =
                     client.local.list_volumes(request).await.map_err(Error::from)?.into_inner().volumes;
-                let named = volumes.iter().find(|volume| volume.name == name);
-                named.map(|volume| FoundObject { view: volume::inspect::volume_view(volume), is_exact: true })
+                let matching = volumes.iter().find(|volume| volume.name == name);
+                matching
+                    .map(|volume| FoundObject { view: volume::inspect::volume_view(volume), is_exact: true })
             }
             Self::Secret | Self::Config => {
                 let kind =
@@ -142,8 +151,12 @@ impl ObjectKind {
                 let response = client.control.list_contents(request).await.map_err(Error::from)?.into_inner();
                 let contents: Vec<Content> = decode_all(response.contents)?;
                 let bytes = response.bytes.first().map(|bytes| &bytes[..]);
-                let inspected = |of: &Content| {
-                    found(view::content::render_content(of, bytes), of.id.to_string(), &of.name)
+                let inspected = |object: &Content| {
+                    make_object(
+                        view::content::render_content(object, bytes),
+                        object.id.to_string(),
+                        &object.name,
+                    )
                 };
                 contents.first().map(inspected)
             }
@@ -169,11 +182,11 @@ impl ObjectKind {
 }
 
 /// A task with its service and networks, if they still exist.
-async fn inspect_task(client: &mut Client, of: &Task) -> Result<Value> {
-    let owner = client.services(&[of.service.to_string()]).await.ok();
+async fn inspect_task(client: &mut Client, task: &Task) -> Result<Value> {
+    let owner = client.services(&[task.service.to_string()]).await.ok();
     let owner = owner.and_then(|response| response.services.into_iter().next());
     let owner: Option<Service> = owner.map(decode_one).transpose()?;
     let networks: Vec<Network> = decode_all(client.networks(&[]).await?)?;
     let networks = networks.into_iter().map(|network| (network.id, network)).collect();
-    Ok(render_task(of, owner.as_ref(), &networks))
+    Ok(render_task(task, owner.as_ref(), &networks))
 }

@@ -33,8 +33,8 @@ impl Leave {
                 "canceled; the node is still in the cluster"
             );
         }
-        let left = client.local.leave(pb::LeaveRequest { force, keep_volumes }).await;
-        cx.print_warnings(&left.into_message().context("cannot leave the cluster")?.warnings)?;
+        let response = client.local.leave(pb::LeaveRequest { force, keep_volumes }).await;
+        cx.print_warnings(&response.into_message().context("cannot leave the cluster")?.warnings)?;
         writeln!(cx.out, "Node left the cluster.")?;
         Ok(())
     }

@@ -335,16 +335,16 @@ pub fn run_in_context(
     run: impl AsyncFnOnce(&mut Context) -> Result<()>,
 ) -> ExitCode {
     if cx.stale_read_age.is_some() && !only_reads {
-        let why = "--stale only applies to listing or inspecting nodes, services, tasks, networks, secrets, configs, \
+        let message = "--stale only applies to listing or inspecting nodes, services, tasks, networks, secrets, configs, \
          stacks, cron jobs and backup policies";
-        return ExitCode::from(report_error(Err(Failure::usage_error(why).into()), &mut cx));
+        return ExitCode::from(report_error(Err(Failure::usage_error(message).into()), &mut cx));
     }
-    let done = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+    let result = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(run(&mut cx)),
         Err(error) => Err(anyhow::Error::new(error).context("cannot start")),
     };
-    let done = done.and_then(|()| Ok(cx.print_staleness()?));
-    ExitCode::from(report_error(done, &mut cx))
+    let result = result.and_then(|()| Ok(cx.print_staleness()?));
+    ExitCode::from(report_error(result, &mut cx))
 }
 
 /// Runs a command that needs no daemon and writes to standard output. Prints any error and returns the exit code.
@@ -375,8 +375,8 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 }
 
 /// Prints the error, if there is one, and returns the exit code.
-fn report_error(done: Result<()>, cx: &mut Context) -> u8 {
-    let Err(error) = done.and_then(|()| Ok(cx.out.flush()?)) else { return 0 };
+fn report_error(result: Result<()>, cx: &mut Context) -> u8 {
+    let Err(error) = result.and_then(|()| Ok(cx.out.flush()?)) else { return 0 };
     if is_broken_pipe(&error) {
         return 0;
     }

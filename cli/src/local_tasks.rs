@@ -17,15 +17,16 @@ pub(crate) fn is_without_leader(status: &Status) -> bool {
 
 /// The ID of the running task on this node that matches `text`.
 pub(crate) async fn find_running_task(client: &mut Client, text: &str) -> Option<String> {
-    let listed = client.containers.list_containers(pb::ListContainersRequest::default()).await.ok()?;
+    let response = client.containers.list_containers(pb::ListContainersRequest::default()).await.ok()?;
     let (text, name) = split_container_name(text);
-    let running = listed.into_inner().containers.into_iter().filter(|one| is_selected(one, name));
+    let running =
+        response.into_inner().containers.into_iter().filter(|container| is_selected(container, name));
     let running: Vec<_> =
-        running.filter(|one| matches!(one.state(), State::Running | State::Paused)).collect();
+        running.filter(|container| matches!(container.state(), State::Running | State::Paused)).collect();
     matching_containers(&running, text)
         .into_iter()
-        .max_by_key(|one| one.created_at_ms)
-        .map(|one| one.task.clone())
+        .max_by_key(|container| container.created_at_ms)
+        .map(|container| container.task.clone())
 }
 
 /// The log lines of the requested service or task on this node; `None` if no such task is on this node.
@@ -33,17 +34,22 @@ pub(crate) async fn logs(
     client: &mut Client,
     request: &pb::LogsRequest,
 ) -> Result<Option<BoxStream<'static, Result<pb::LogLine, Status>>>> {
-    let Ok(listed) = client.containers.list_containers(pb::ListContainersRequest::default()).await else {
+    let Ok(response) = client.containers.list_containers(pb::ListContainersRequest::default()).await else {
         return Ok(None);
     };
-    let pb::ListContainersResponse { mut containers, hostname, .. } = listed.into_inner();
-    let (of, name) = split_container_name(&request.of);
-    containers.retain(|one| is_selected(one, name));
-    let is_of_service = |one: &&pb::Container| one.name.rsplit_once('.').is_some_and(|(name, _)| name == of);
+    let pb::ListContainersResponse { mut containers, hostname, .. } = response.into_inner();
+    let (target, name) = split_container_name(&request.of);
+    containers.retain(|candidate| is_selected(candidate, name));
+    let is_of_service =
+        |candidate: &&pb::Container| candidate.name.rsplit_once('.').is_some_and(|(name, _)| name == target);
     let mut chosen: Vec<_> = containers.iter().filter(is_of_service).collect();
     let mut note = None;
     if chosen.is_empty() {
-        chosen.extend(matching_containers(&containers, of).into_iter().max_by_key(|one| one.created_at_ms));
+        chosen.extend(
+            matching_containers(&containers, target)
+                .into_iter()
+                .max_by_key(|candidate| candidate.created_at_ms),
+        );
     } else {
         let text = format!("no leader is reachable from this node; showing only the tasks on {hostname}");
         note = Some(Ok(pb::LogLine { note: text, ..Default::default() }));
@@ -51,7 +57,7 @@ pub(crate) async fn logs(
     if chosen.is_empty() {
         return Ok(None);
     }
-    chosen.sort_by_key(|one| one.created_at_ms);
+    chosen.sort_by_key(|candidate| candidate.created_at_ms);
     let mut streams = Vec::new();
     for container in chosen {
         let &pb::LogsRequest { follow, tail, since_ms, until_ms, .. } = request;
@@ -85,8 +91,8 @@ fn is_selected(container: &pb::Container, name: Option<&str>) -> bool {
 
 /// The containers whose task name is `text`, or else the single container whose ID starts with `text`.
 fn matching_containers<'a>(containers: &'a [pb::Container], text: &str) -> Vec<&'a pb::Container> {
-    let by_name: Vec<_> = containers.iter().filter(|one| one.name == text).collect();
+    let by_name: Vec<_> = containers.iter().filter(|container| container.name == text).collect();
     let by_id: Vec<_> =
-        containers.iter().filter(|one| !text.is_empty() && one.task.starts_with(text)).collect();
+        containers.iter().filter(|container| !text.is_empty() && container.task.starts_with(text)).collect();
     if by_name.is_empty() && by_id.len() == 1 { by_id } else { by_name }
 }

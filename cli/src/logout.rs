@@ -19,12 +19,12 @@ pub struct Logout {
 impl Logout {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let request = pb::LogoutRequest { registry: self.registry.clone() };
-        let what = || format!("cannot log out of `{}`", self.registry);
+        let error_context = || format!("cannot log out of `{}`", self.registry);
         let mut client = cx.client().await?;
         let response = client.local.logout(request).await.into_message();
-        let pb::LogoutResponse { registry, mut known } = response.with_context(what)?;
+        let pb::LogoutResponse { registry, mut known } = response.with_context(error_context)?;
         if self.cluster {
-            known |= credential::remove(&mut client, &registry).await.with_context(what)?;
+            known |= credential::remove(&mut client, &registry).await.with_context(error_context)?;
         }
         match known {
             true => writeln!(cx.out, "Removing login credentials for {registry}")?,

@@ -38,14 +38,14 @@ pub struct Logs {
 impl Logs {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        let of = match &self.of {
+        let target = match &self.of {
             Some(name) => Some(short_names::expand_name(cx, &mut client, name).await?),
             None => None,
         };
         if self.grep.is_none() && self.stack.is_none() && self.label.is_empty() {
-            return self.options.print_all(cx, of.as_slice()).await;
+            return self.options.print_all(cx, target.as_slice()).await;
         }
-        let response = log_stream::open(client, Query::Search(self.search_request(of.as_deref())?)).await;
+        let response = log_stream::open(client, Query::Search(self.search_request(target.as_deref())?)).await;
         let mut lines =
             response.map_err(|status| failure_from_status(&status)).context("cannot search the logs")?;
         let (mut printer, mut has_matches) = (self.options.printer(), false);
@@ -60,12 +60,12 @@ impl Logs {
         printer.finish(cx)
     }
 
-    fn search_request(&self, of: Option<&str>) -> Result<pb::SearchLogsRequest> {
+    fn search_request(&self, target: Option<&str>) -> Result<pb::SearchLogsRequest> {
         let pb::LogsRequest { follow, tail, since_ms, until_ms, .. } = self.options.request()?;
-        let selected = self.options.container.select_in(of.unwrap_or_default());
+        let selected = self.options.container.select_in(target.unwrap_or_default());
         let (name, container) = split_container_name(&selected);
         Ok(pb::SearchLogsRequest {
-            of: Vec::from_iter(of.map(|_| name.to_owned())),
+            of: Vec::from_iter(target.map(|_| name.to_owned())),
             stack: self.stack.clone().unwrap_or_default(),
             labels: self.label.clone(),
             container: container.unwrap_or_default().to_owned(),

@@ -21,10 +21,10 @@ pub fn prompt_user(cx: &mut Context, prompt: &str, secret: bool, hint: &str) -> 
     }
     write!(cx.err, "{prompt}")?;
     cx.err.flush()?;
-    let quiet = if secret { Some(NoEcho::new(&stdin)?) } else { None };
+    let echo_guard = if secret { Some(NoEcho::new(&stdin)?) } else { None };
     let mut line = String::new();
     stdin.lock().take(RESPONSE_MAX).read_line(&mut line).context("cannot read the answer")?;
-    if quiet.is_some() {
+    if echo_guard.is_some() {
         writeln!(cx.err)?;
     }
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())

@@ -65,25 +65,25 @@ impl Ps {
 
     fn render(&self, mut tasks: Vec<Task>, ports: &HostPorts, now_ms: u64) -> Result<String> {
         let filters = &self.list.filters;
-        let all = self.all || filter::values(filters, "status").next().is_some();
+        let show_all = self.all || filter::values(filters, "status").next().is_some();
         let names =
             NameFilter::new(filter::values(filters, "name")).map_err(crate::failure::Failure::usage_error)?;
         tasks.retain(|task| {
             let container = task.spec.containers.first();
-            (all || state(task) == "running")
+            (show_all || state(task) == "running")
                 && filter::matches_any(filters, "id", |id| task.id.to_string().starts_with(id))
                 && [task.name(), format!("{}.{}", task.name(), task.id)]
                     .iter()
                     .any(|it| names.matches_container(it))
-                && filter::matches_any(filters, "status", |wanted| state(task).eq_ignore_ascii_case(wanted))
-                && filter::matches_any(filters, "health", |wanted| {
-                    health_status(task).eq_ignore_ascii_case(wanted)
+                && filter::matches_any(filters, "status", |value| state(task).eq_ignore_ascii_case(value))
+                && filter::matches_any(filters, "health", |value| {
+                    health_status(task).eq_ignore_ascii_case(value)
                 })
                 && container.is_some_and(|container| {
                     let image = without_digest(&container.image);
                     filter::labels(filters, "label", &labels(task))
-                        && filter::matches_any(filters, "ancestor", |wanted| {
-                            image == wanted || image.rsplit_once(':').is_some_and(|(name, _)| name == wanted)
+                        && filter::matches_any(filters, "ancestor", |value| {
+                            image == value || image.rsplit_once(':').is_some_and(|(name, _)| name == value)
                         })
                 })
         });
@@ -153,9 +153,9 @@ fn status(task: &Task, now_ms: u64) -> String {
     let since = task.status.at.0;
     match state(task) {
         "running" => {
-            let up = units::humanize_duration(Duration::from_millis(now_ms.saturating_sub(since)));
+            let uptime = units::humanize_duration(Duration::from_millis(now_ms.saturating_sub(since)));
             let health = health_text(task).map(|text| format!(" {text}")).unwrap_or_default();
-            format!("Up {up}{health}{}", task.container_summary())
+            format!("Up {uptime}{health}{}", task.container_summary())
         }
         "exited" => {
             let code = task.status.exit_code.map(|code| format!(" ({code})")).unwrap_or_default();

@@ -82,8 +82,8 @@ impl Restore {
             true => Box::new(std::io::stdin()),
             false => Box::new(File::open(&self.file).with_context(|| format!("cannot read {name}"))?),
         };
-        let what = || format!("cannot restore from {name}");
-        let head = Preamble::read(&mut input).with_context(what)?;
+        let error_context = || format!("cannot restore from {name}");
+        let head = Preamble::read(&mut input).with_context(error_context)?;
         let key = self.key(cx, &head.header)?;
         let started = ensure_daemon(cx, &self.daemon)?;
         let settings = pb::RestoreHead { key: key.as_bytes().to_vec().into(), ..self.settings() };
@@ -105,7 +105,7 @@ impl Restore {
                 {
                     return Err(error).with_context(|| format!("cannot read {name}"));
                 }
-                return Err(failure_from_status(&status)).with_context(what);
+                return Err(failure_from_status(&status)).with_context(error_context);
             }
         };
         cx.print(&render(&response, units::now_ms()))

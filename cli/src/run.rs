@@ -103,7 +103,7 @@ impl Run {
             writeln!(cx.out, "{}", created.id)?;
             return Ok(());
         }
-        let ended = match wait_for_start(cx, &mut client, &created).await {
+        let outcome = match wait_for_start(cx, &mut client, &created).await {
             Ok(task) => {
                 match Attach::for_task(task, stdin, self.sig_proxy, self.detach_keys).listen(cx).await {
                     // The stream broke, but the job may be halfway through a migration.
@@ -114,12 +114,12 @@ impl Run {
                         );
                         return Err(failure.with_help(help).into());
                     }
-                    ended => ended,
+                    outcome => outcome,
                 }
             }
             Err(error) => Err(error),
         };
-        if matches!(ended, Ok(SessionEnd::Detached)) {
+        if matches!(outcome, Ok(SessionEnd::Detached)) {
             return Ok(());
         }
         let request = pb::RemoveServiceRequest { service: created.id, ..Default::default() };
@@ -129,7 +129,7 @@ impl Run {
                 anyhow::Error::new(failure_from_status(&status)).context(format!("cannot remove `{name}`"));
             cx.err.write_all(format_error(&error).as_bytes())?;
         }
-        ended.map(drop)
+        outcome.map(drop)
     }
 }
 

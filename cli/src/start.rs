@@ -179,9 +179,9 @@ fn wait(
         if UnixStream::connect(socket).is_ok() {
             return Ok(());
         }
-        let ended =
+        let exit_status =
             child.as_mut().map(Child::try_wait).transpose().context("cannot watch the daemon")?.flatten();
-        let what = match ended {
+        let summary = match exit_status {
             Some(status) => format!("the daemon exited during startup ({status})"),
             None if Instant::now() > deadline => {
                 format!(
@@ -195,15 +195,18 @@ fn wait(
                 continue;
             }
         };
-        if ended.is_none() {
+        if exit_status.is_none() {
             child.take().into_iter().for_each(stop);
         }
         let message = log_tail();
         if let Some(full) = disk_full_message(log_dir).filter(|_| message.is_empty()) {
-            return Err(Failure::general(format!("{what}: {full}")).with_help("free up disk space").into());
+            return Err(Failure::general(format!("{summary}: {full}"))
+                .with_help("free up disk space")
+                .into());
         }
-        let what = if message.is_empty() { what } else { format!("{what}; last log lines:\n  {message}\n") };
-        return Err(Failure::general(what.trim_end()).with_help(help).into());
+        let summary =
+            if message.is_empty() { summary } else { format!("{summary}; last log lines:\n  {message}\n") };
+        return Err(Failure::general(summary.trim_end()).with_help(help).into());
     }
 }
 
@@ -211,8 +214,9 @@ fn wait(
 fn disk_full_message(dir: &Path) -> Option<String> {
     const FREE_BYTES_MIN: u64 = 64 << 10;
     let stats = rustix::fs::statvfs(dir).ok()?;
-    let left = stats.f_bavail.saturating_mul(stats.f_frsize);
-    (left < FREE_BYTES_MIN).then(|| format!("no space left on the disk that contains {}", dir.display()))
+    let free_bytes = stats.f_bavail.saturating_mul(stats.f_frsize);
+    (free_bytes < FREE_BYTES_MIN)
+        .then(|| format!("no space left on the disk that contains {}", dir.display()))
 }
 
 fn stop(mut child: Child) {

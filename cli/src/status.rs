@@ -129,17 +129,17 @@ fn format_active_status(
     let nodes: Vec<Node> = decode_all(status.nodes.clone())?;
     let mut text = String::new();
     let (managers, workers): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.role == Role::Manager);
-    let (wanted, running) = (status.tasks_wanted, status.tasks_running);
-    let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
+    let (desired, running) = (status.tasks_wanted, status.tasks_running);
+    let pluralize = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     // A cluster of one node has no other node to take its tasks.
-    let others = status.spare.as_ref().filter(|_| nodes.len() > 1 && status.local_tasks.is_none());
+    let spare_capacity = status.spare.as_ref().filter(|_| nodes.len() > 1 && status.local_tasks.is_none());
     writeln!(text, "Cluster\t{}", status.cluster_id)?;
     if status.role() == pb::Role::Manager {
         writeln!(
             text,
             "Nodes\t{}, {}",
-            counted(managers.len(), "manager"),
-            counted(workers.len(), "worker")
+            pluralize(managers.len(), "manager"),
+            pluralize(workers.len(), "worker")
         )?;
         match status.local_tasks {
             Some(_) => writeln!(
@@ -148,13 +148,13 @@ fn format_active_status(
                 status.services
             )?,
             None => {
-                let wanted = counted(wanted as usize, "task");
-                writeln!(text, "Services\t{}, {running} of {wanted} running", status.services)?;
+                let desired = pluralize(desired as usize, "task");
+                writeln!(text, "Services\t{}, {running} of {desired} running", status.services)?;
             }
         }
         writeln!(text, "Leader\t{}", format_leader(status))?;
         writeln!(text, "Quorum\t{}", format_quorum(status))?;
-        if let Some(spare) = others.and_then(headroom::format_summary) {
+        if let Some(spare) = spare_capacity.and_then(headroom::format_summary) {
             writeln!(text, "Spare\t{spare}")?;
         }
         text.extend(backups.map(|backups| backups::format_rows(backups, now_ms)));
@@ -173,9 +173,9 @@ fn format_active_status(
         )?;
     }
     let role = if status.role() == pb::Role::Manager { "manager" } else { "worker" };
-    let up =
+    let uptime =
         humanize_duration(Duration::from_millis(now_ms.saturating_sub(status.started_at_ms))).to_lowercase();
-    writeln!(text, "This node\t{} ({}), {role}, daemon up for {up}", status.hostname, status.node_id)?;
+    writeln!(text, "This node\t{} ({}), {role}, daemon up for {uptime}", status.hostname, status.node_id)?;
     if let Some(local) = &status.local_tasks {
         writeln!(text, "Tasks here\t{} running, {} not running", local.running, local.stopped.len())?;
     }
@@ -191,7 +191,7 @@ fn format_active_status(
         _ => problems::list(&mut text, status, now_ms),
     }
     list(&mut text, "What to do", &status.remedies);
-    if let Some(capacity) = others {
+    if let Some(capacity) = spare_capacity {
         headroom::write_details(&mut text, capacity);
     }
     Ok(text)
@@ -233,13 +233,13 @@ fn node_table(status: &pb::StatusResponse, nodes: &[Node], now_ms: u64) -> Resul
     let heading = if status.quorum { "STATUS" } else { "LAST KNOWN STATUS" };
     let mut text = format!("NODE\tROLE\t{heading}\tAVAILABILITY\tADDRESS\tSINCE\n");
     for node in nodes {
-        let leads = status.leader_id == node.id.to_string();
+        let is_leader = status.leader_id == node.id.to_string();
         writeln!(
             text,
             "{}\t{}{}\t{}\t{}\t{}\t{}",
             node.hostname,
             node.role,
-            if leads { " (leader)" } else { "" },
+            if is_leader { " (leader)" } else { "" },
             super::node::status_name(node.status),
             super::node::availability_name(node.availability),
             node.addr,

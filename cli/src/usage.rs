@@ -28,8 +28,8 @@ pub struct NodeUsages {
 pub fn uses_any_field<'a>(format: Option<&str>, fields: impl IntoIterator<Item = &'a str>) -> bool {
     let format = format.unwrap_or_default();
     let names = |field: &str| {
-        let ends = |rest: &str| !rest.starts_with(|next: char| next.is_ascii_alphanumeric());
-        format.match_indices(&format!(".{field}")).any(|(at, found)| ends(&format[at + found.len()..]))
+        let is_boundary = |rest: &str| !rest.starts_with(|next: char| next.is_ascii_alphanumeric());
+        format.match_indices(&format!(".{field}")).any(|(at, found)| is_boundary(&format[at + found.len()..]))
     };
     fields.into_iter().any(names)
 }
@@ -67,14 +67,16 @@ impl NodeUsages {
     pub fn new(tasks: &[pb::Task], measured: BTreeMap<String, pb::NodeUsage>) -> Self {
         let mut reserved: BTreeMap<String, Resources> = BTreeMap::new();
         for task in tasks.iter().filter(|task| task.observed() <= pb::Observed::Running) {
-            let one = task.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.reservations);
+            let reservations = task.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.reservations);
             let group = task.spec.as_ref().filter(|spec| spec.containers.len() > 1);
             let group = group.and_then(|spec| rswarm_control::model::TaskSpec::try_from(spec.clone()).ok());
-            let one =
-                group.map(|spec| spec.total_reservations()).or(one.map(Resources::from)).unwrap_or_default();
+            let reservations = group
+                .map(|spec| spec.total_reservations())
+                .or(reservations.map(Resources::from))
+                .unwrap_or_default();
             let sum = reserved.entry(task.node.clone()).or_default();
-            sum.nano_cpus = sum.nano_cpus.saturating_add(one.nano_cpus);
-            sum.memory_bytes = sum.memory_bytes.saturating_add(one.memory_bytes);
+            sum.nano_cpus = sum.nano_cpus.saturating_add(reservations.nano_cpus);
+            sum.memory_bytes = sum.memory_bytes.saturating_add(reservations.memory_bytes);
         }
         Self { reservations: reserved, measurements: measured }
     }
@@ -92,30 +94,30 @@ impl NodeUsages {
     pub fn extend_row(&self, row: Struct, node: &Node) -> Struct {
         let (capacity, reserved) = (node.description.capacity, self.reserved_on(node));
         let used = self.measured_on(node);
-        let of = |part: fn(&pb::NodeUse) -> Option<pb::Used>, text: fn(pb::Used) -> String| {
+        let format_usage = |part: fn(&pb::NodeUse) -> Option<pb::Used>, text: fn(pb::Used) -> String| {
             used.and_then(part).map_or(UNKNOWN_PLACEHOLDER.to_owned(), text)
         };
         let disk = |name: &str, text: fn(&pb::DiskUse) -> Option<String>| {
             let disk = used.and_then(|used| used.disks.iter().find(|disk| disk.of == name));
             disk.and_then(text).unwrap_or(UNKNOWN_PLACEHOLDER.to_owned())
         };
-        let taken = |disk: &pb::DiskUse| disk.used_bytes.map(size);
+        let used_size = |disk: &pb::DiskUse| disk.used_bytes.map(size);
         row.with("CPUs", format_cpus(capacity.nano_cpus))
             .with("ReservedCPUs", format_cpus(reserved.nano_cpus))
-            .with("UsedCPUs", of(|used| used.machine, |used| format_rounded_cpus(used.nano_cpus)))
-            .with("TasksCPUs", of(|used| used.tasks, |used| format_rounded_cpus(used.nano_cpus)))
+            .with("UsedCPUs", format_usage(|used| used.machine, |used| format_rounded_cpus(used.nano_cpus)))
+            .with("TasksCPUs", format_usage(|used| used.tasks, |used| format_rounded_cpus(used.nano_cpus)))
             .with("Memory", format_memory(capacity.memory_bytes))
             .with("ReservedMemory", format_memory(reserved.memory_bytes))
-            .with("UsedMemory", of(|used| used.machine, |used| format_memory(used.memory_bytes)))
-            .with("TasksMemory", of(|used| used.tasks, |used| format_memory(used.memory_bytes)))
-            .with("PIDs", of(|used| used.machine, |used| used.pids.to_string()))
-            .with("MaxPIDs", of(|used| used.total, |used| used.pids.to_string()))
-            .with("TasksPIDs", of(|used| used.tasks, |used| used.pids.to_string()))
+            .with("UsedMemory", format_usage(|used| used.machine, |used| format_memory(used.memory_bytes)))
+            .with("TasksMemory", format_usage(|used| used.tasks, |used| format_memory(used.memory_bytes)))
+            .with("PIDs", format_usage(|used| used.machine, |used| used.pids.to_string()))
+            .with("MaxPIDs", format_usage(|used| used.total, |used| used.pids.to_string()))
+            .with("TasksPIDs", format_usage(|used| used.tasks, |used| used.pids.to_string()))
             .with("Disk", disk(MAIN_DISK, |disk| Some(size(disk.total_bytes))))
             .with("FreeDisk", disk(MAIN_DISK, |disk| Some(size(disk.free_bytes))))
-            .with("ImagesDisk", disk("images", taken))
-            .with("VolumesDisk", disk("volumes", taken))
-            .with("ContainersDisk", disk("containers", taken))
+            .with("ImagesDisk", disk("images", used_size))
+            .with("VolumesDisk", disk("volumes", used_size))
+            .with("ContainersDisk", disk("containers", used_size))
     }
 
     /// The field `Usage` of `node inspect`. `None` if the node was not measured.
@@ -143,8 +145,8 @@ impl NodeUsages {
                 .with("TotalBytes", pages.total_bytes)
                 .with("FreeBytes", pages.free_bytes)
         };
-        let huge_pages: Vec<Value> = used.huge_pages.iter().map(|one| pages(one).into()).collect();
-        let disks: Vec<Value> = used.disks.iter().map(|one| disk(one).into()).collect();
+        let huge_pages: Vec<Value> = used.huge_pages.iter().map(|entry| pages(entry).into()).collect();
+        let disks: Vec<Value> = used.disks.iter().map(|entry| disk(entry).into()).collect();
         Some(
             Struct::new("Usage")
                 .with_nonempty("Machine", used.machine.map(view))
@@ -162,18 +164,19 @@ impl NodeUsages {
         let tasks =
             |text: fn(pb::Used) -> String| used.tasks.map(|tasks| format!(" ({} by tasks)", text(tasks)));
         let (machine, total) = (used.machine.unwrap_or_default(), used.total.unwrap_or_default());
-        let with = |total_text: String, by_tasks: Option<String>| total_text + &by_tasks.unwrap_or_default();
+        let join_parts =
+            |total_text: String, by_tasks: Option<String>| total_text + &by_tasks.unwrap_or_default();
         let mut lines = vec![
             (
                 "CPUs",
-                with(
+                join_parts(
                     format!("{} of {}", format_rounded_cpus(machine.nano_cpus), format_cpus(total.nano_cpus)),
                     tasks(|tasks| format_rounded_cpus(tasks.nano_cpus)),
                 ),
             ),
             (
                 "Memory",
-                with(
+                join_parts(
                     format!(
                         "{} of {}",
                         format_memory(machine.memory_bytes),
@@ -184,7 +187,10 @@ impl NodeUsages {
             ),
             (
                 "PIDs",
-                with(format!("{} of {}", machine.pids, total.pids), tasks(|tasks| tasks.pids.to_string())),
+                join_parts(
+                    format!("{} of {}", machine.pids, total.pids),
+                    tasks(|tasks| tasks.pids.to_string()),
+                ),
             ),
         ];
         for disk in &used.disks {
@@ -193,9 +199,9 @@ impl NodeUsages {
                 "volumes" => "Volumes",
                 _ => "Containers",
             };
-            let taken = disk.used_bytes.map_or(UNKNOWN_PLACEHOLDER.to_owned(), size);
+            let used_size = disk.used_bytes.map_or(UNKNOWN_PLACEHOLDER.to_owned(), size);
             let free = format!("{} of {} free", size(disk.free_bytes), size(disk.total_bytes));
-            lines.push((name, format!("{taken}, {free}")));
+            lines.push((name, format!("{used_size}, {free}")));
         }
         for pages in used.huge_pages.iter().filter(|pages| pages.total_bytes > 0) {
             let used = format_memory(pages.total_bytes.saturating_sub(pages.free_bytes));
@@ -226,7 +232,7 @@ pub(crate) mod tests {
             free_bytes: 40_000_000_000,
             used_bytes,
         };
-        let known = pb::NodeUse {
+        let node_usage = pb::NodeUse {
             machine: used(1_234_567_890, 3 << 30, 345),
             total: used(2_000_000_000, 4 << 30, 32768),
             tasks: used(250_000_000, 64 << 20, 7),
@@ -247,11 +253,11 @@ pub(crate) mod tests {
             namespaces: None,
             volumes: None,
         };
-        let usage = |id: u64, error: &str, known: Option<pb::NodeUse>| {
+        let usage = |id: u64, error: &str, node_usage: Option<pb::NodeUse>| {
             let node = samples::sample_node("n", id).id.to_string();
-            (node.clone(), pb::NodeUsage { node, problem: error.into(), r#use: known })
+            (node.clone(), pb::NodeUsage { node, problem: error.into(), r#use: node_usage })
         };
-        let measured = [usage(1, "", Some(known)), usage(2, "it is down", None)].into();
+        let measured = [usage(1, "", Some(node_usage)), usage(2, "it is down", None)].into();
         NodeUsages::new(&[], measured)
     }
 
@@ -270,12 +276,12 @@ pub(crate) mod tests {
             ..Default::default()
         };
         let node = samples::sample_node("n1", 1);
-        let (here, there) = (node.id.to_string(), samples::sample_node("n2", 2).id.to_string());
+        let (node_id, other_node_id) = (node.id.to_string(), samples::sample_node("n2", 2).id.to_string());
         let tasks = [
-            task(&here, pb::Observed::Running),
-            task(&here, pb::Observed::Assigned),
-            task(&here, pb::Observed::Failed),
-            task(&there, pb::Observed::Running),
+            task(&node_id, pb::Observed::Running),
+            task(&node_id, pb::Observed::Assigned),
+            task(&node_id, pb::Observed::Failed),
+            task(&other_node_id, pb::Observed::Running),
         ];
         let usages = NodeUsages::new(&tasks, BTreeMap::new());
         let one = Resources { nano_cpus: 1_000_000_000, memory_bytes: 2 << 30 };

@@ -57,8 +57,8 @@ fn render(client: BuildInfo<'_>, daemon: Option<BuildInfo<'_>>, format: Option<&
         return Ok(format!("Client:  {}\nDaemon:  {daemon}\n", client.into_text()));
     };
     let daemon = daemon.map_or(Value::Nil, BuildInfo::into_value);
-    let both = Struct::new("versions").with("Client", client.into_value()).with("Server", daemon);
-    inspect::print(&[both.into()], Some(format))
+    let versions = Struct::new("versions").with("Client", client.into_value()).with("Server", daemon);
+    inspect::print(&[versions.into()], Some(format))
 }
 
 #[cfg(test)]

@@ -40,10 +40,10 @@ impl Waiting {
         self.limit_since(Instant::now(), work, help).await
     }
 
-    /// Like [`limit`](Self::limit), for a command that has been waiting since `began`.
+    /// Like [`limit`](Self::limit), for a command that has been waiting since `started_at`.
     pub async fn limit_since<T>(
         &self,
-        began: Instant,
+        started_at: Instant,
         work: impl Future<Output = Result<T>>,
         help: &str,
     ) -> Result<T> {
@@ -54,7 +54,7 @@ impl Waiting {
                 Err(error) if crate::is_broken_pipe(&error) => Failure::general("the output was closed"),
                 done => return done,
             },
-            () = tokio::time::sleep(timeout.saturating_sub(began.elapsed())), if self.timeout.is_some() => {
+            () = tokio::time::sleep(timeout.saturating_sub(started_at.elapsed())), if self.timeout.is_some() => {
                 Failure::new(ExitStatus::TimedOut, format!("no result after {}", format_duration(timeout)))
             }
             () = interrupted() => Failure::new(ExitStatus::Interrupted, "interrupted"),

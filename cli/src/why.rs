@@ -87,8 +87,8 @@ pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool)
     }
     if !explanation.refusals.is_empty() {
         text += "\nRejected\n";
-        for refusal in &explanation.refusals {
-            writeln!(text, "  {}", refusal.reason)?;
+        for rejection in &explanation.refusals {
+            writeln!(text, "  {}", rejection.reason)?;
         }
         if !explanation.nearest.is_empty() {
             writeln!(text, "  closest match: {}", explanation.nearest)?;
@@ -100,21 +100,22 @@ pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool)
     if !explanation.past.is_empty() {
         text += "\nHistory\n";
         let mut lines = "AT\tINDEX\tWHO\tWHAT\tBY\tWHY\n".to_owned();
-        for past in &explanation.past {
-            let index = if past.index == 0 { "-".to_owned() } else { past.index.to_string() };
-            let why = if no_trunc { past.why.clone() } else { truncate_text(&past.why, MAX_REASON_CHARS) };
+        for entry in &explanation.past {
+            let index = if entry.index == 0 { "-".to_owned() } else { entry.index.to_string() };
+            let reason =
+                if no_trunc { entry.why.clone() } else { truncate_text(&entry.why, MAX_REASON_CHARS) };
             // The names of runs differ only at their end.
-            let whom = if no_trunc || matches!(&*explanation.r#type, "cron" | "sync") {
-                past.whom.clone()
+            let subject = if no_trunc || matches!(&*explanation.r#type, "cron" | "sync") {
+                entry.whom.clone()
             } else {
-                truncate_text(&past.whom, 12)
+                truncate_text(&entry.whom, 12)
             };
             writeln!(
                 lines,
-                "{}\t{index}\t{whom}\t{}\t{}\t{why}",
-                format_timestamp(past.at_ms),
-                past.what,
-                past.by
+                "{}\t{index}\t{subject}\t{}\t{}\t{reason}",
+                format_timestamp(entry.at_ms),
+                entry.what,
+                entry.by
             )?;
         }
         text += &table::align_columns(&lines);
@@ -125,16 +126,16 @@ pub(crate) fn render(explanation: &pb::Explanation, now_ms: u64, no_trunc: bool)
 fn format_wait(wait: &Wait, now_ms: u64) -> String {
     let mut text = format!("{} is waiting for {}", wait.who, wait.what);
     if wait.since_ms != 0 {
-        let ago = Duration::from_millis(now_ms.saturating_sub(wait.since_ms));
+        let elapsed = Duration::from_millis(now_ms.saturating_sub(wait.since_ms));
         text += &format!(
             ", since {} ({} ago)",
             format_time_of_day(wait.since_ms),
-            humanize_duration(ago).to_lowercase()
+            humanize_duration(elapsed).to_lowercase()
         );
     }
     if wait.next_ms != 0 {
-        let left = Duration::from_millis(wait.next_ms.saturating_sub(now_ms)).as_secs_f32();
-        text += &format!(", until {} (in {left:.1} s)", format_time_of_day(wait.next_ms));
+        let remaining_secs = Duration::from_millis(wait.next_ms.saturating_sub(now_ms)).as_secs_f32();
+        text += &format!(", until {} (in {remaining_secs:.1} s)", format_time_of_day(wait.next_ms));
     }
     text
 }
@@ -190,13 +191,13 @@ pub fn view(explanation: &pb::Explanation) -> Value {
         let object = Struct::new("wait").with("Who", wait.who.as_str()).with("What", wait.what.as_str());
         object.with("Since", time(wait.since_ms)).with("Next", time(wait.next_ms)).into()
     };
-    let refusal = |refusal: &pb::explanation::FilterFailure| -> Value {
-        Struct::new("refusal").with("Reason", refusal.reason.as_str()).with("Nodes", refusal.nodes).into()
+    let rejection = |rejection: &pb::explanation::FilterFailure| -> Value {
+        Struct::new("refusal").with("Reason", rejection.reason.as_str()).with("Nodes", rejection.nodes).into()
     };
     let past = |past: &Past| -> Value {
-        let what = Struct::new("past").with("At", time(past.at_ms)).with("Index", past.index);
-        let what = what.with("Who", past.whom.as_str()).with("What", past.what.as_str());
-        what.with("By", past.by.as_str()).with("Why", past.why.as_str()).into()
+        let fields = Struct::new("past").with("At", time(past.at_ms)).with("Index", past.index);
+        let fields = fields.with("Who", past.whom.as_str()).with("What", past.what.as_str());
+        fields.with("By", past.by.as_str()).with("Why", past.why.as_str()).into()
     };
     let object = Struct::new("explanation")
         .with("Type", explanation.r#type.as_str())
@@ -205,7 +206,7 @@ pub fn view(explanation: &pb::Explanation) -> Value {
         .with("Summary", explanation.summary.as_str())
         .with("Facts", facts)
         .with("Waits", Value::List(explanation.waits.iter().map(wait).collect()))
-        .with("Refusals", Value::List(explanation.refusals.iter().map(refusal).collect()))
+        .with("Refusals", Value::List(explanation.refusals.iter().map(rejection).collect()))
         .with("Nearest", explanation.nearest.as_str());
     let object = match &explanation.choice {
         None => object,
@@ -216,9 +217,9 @@ pub fn view(explanation: &pb::Explanation) -> Value {
 
 fn placement_view(choice: &Choice) -> Struct {
     let criterion = |criterion: &Criterion| -> Value {
-        let what = Struct::new("criterion").with("What", criterion.what.as_str());
-        let both = what.with("Here", criterion.here.as_str()).with("There", criterion.there.as_str());
-        both.with("Decides", criterion.decides).into()
+        let base = Struct::new("criterion").with("What", criterion.what.as_str());
+        let comparison = base.with("Here", criterion.here.as_str()).with("There", criterion.there.as_str());
+        comparison.with("Decides", criterion.decides).into()
     };
     Struct::new("placement")
         .with("Rank", choice.rank)

@@ -19,8 +19,8 @@ pub struct Error {
 
 impl Error {
     /// An error without advice.
-    pub fn new(code: Code, what: impl Into<String>) -> Self {
-        Self { code, reason: None, message: what.into(), help: None }
+    pub fn new(code: Code, message: impl Into<String>) -> Self {
+        Self { code, reason: None, message: message.into(), help: None }
     }
 
     #[must_use]

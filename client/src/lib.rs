@@ -266,11 +266,11 @@ impl Client {
     /// The backup policies of the cluster and its volumes.
     pub fn backup_policies(&mut self) -> ResponseFuture<'_, BackupPolicies> {
         Box::pin(async move {
-            let listed =
+            let response =
                 self.backups.list_backup_policies(pb::ListBackupPoliciesRequest {}).await?.into_inner();
             Ok(BackupPolicies {
-                policies: decode_all(listed.policies)?,
-                unprotected: listed.unprotected_volumes,
+                policies: decode_all(response.policies)?,
+                unprotected: response.unprotected_volumes,
             })
         })
     }

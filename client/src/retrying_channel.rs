@@ -144,10 +144,10 @@ async fn send_with_retries(
     let (head, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
     newer_options::check(channel.clone(), head.uri.path(), &body).await?;
-    let again = || http::Request::from_parts(head.clone(), Body::new(Full::new(body.clone())));
+    let build_request = || http::Request::from_parts(head.clone(), Body::new(Full::new(body.clone())));
     let mut lost: Option<Instant> = None;
     loop {
-        match send_buffered(channel.clone(), again()).await {
+        match send_buffered(channel.clone(), build_request()).await {
             Some(response) => return Ok(response),
             None if lost.is_some_and(|lost| lost.elapsed() > RECONNECT_TIMEOUT) => {
                 return Err(disconnected_error(head.uri.path()));
@@ -165,9 +165,9 @@ async fn send_buffered(mut channel: Connection, request: http::Request<Body>) ->
     let (head, body) = channel.call(request).await.ok()?.into_parts();
     let body: http_body_util::Collected<Bytes> = body.collect().await.ok()?;
     // A complete response has a `grpc-status`, in its headers or its trailers.
-    let ended = head.headers.contains_key("grpc-status")
+    let has_status = head.headers.contains_key("grpc-status")
         || body.trailers().is_some_and(|trailers| trailers.contains_key("grpc-status"));
-    ended.then(|| http::Response::from_parts(head, Body::new(body)))
+    has_status.then(|| http::Response::from_parts(head, Body::new(body)))
 }
 
 fn disconnected_error(path: &str) -> Status {

@@ -42,8 +42,8 @@ impl FromStr for SshAddress {
     type Err = Error;
 
     fn from_str(url: &str) -> Result<Self> {
-        let invalid = |why: &str| {
-            Error::new(Code::InvalidArgument, format!("{why}; expected ssh://[USER@]HOST[:PORT][/SOCKET]"))
+        let invalid = |reason: &str| {
+            Error::new(Code::InvalidArgument, format!("{reason}; expected ssh://[USER@]HOST[:PORT][/SOCKET]"))
         };
         let rest = url.strip_prefix("ssh://").ok_or_else(|| invalid("not an SSH address"))?;
         let (authority, socket) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -109,7 +109,8 @@ async fn open_channel(address: SshAddress) -> Result<Channel> {
 /// Starts `ssh` and waits for the greeting. `ssh` exits by itself after the returned stream is closed. It is not
 /// killed, because it may be the control master of other sessions.
 async fn dial(address: &SshAddress) -> Result<BufReader<UnixStream>> {
-    let failed = |why: &str| Error::new(Code::Unavailable, format!("cannot connect to {address}: {why}"));
+    let failed =
+        |reason: &str| Error::new(Code::Unavailable, format!("cannot connect to {address}: {reason}"));
     let (mut ssh, stream) = spawn(address).map_err(|error| failed(&error.to_string()))?;
     let stderr = tokio::spawn(read_errors(ssh.stderr.take().expect("it is piped")));
     let (mut stream, mut line) = (BufReader::new(stream).take(OUTPUT_BYTES_MAX), Vec::new());
@@ -142,13 +143,13 @@ async fn dial(address: &SshAddress) -> Result<BufReader<UnixStream>> {
 }
 
 fn spawn(address: &SshAddress) -> io::Result<(Child, UnixStream)> {
-    let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
-    ours.set_nonblocking(true)?;
+    let (parent_end, child_end) = std::os::unix::net::UnixStream::pair()?;
+    parent_end.set_nonblocking(true)?;
     // `ssh` needs the terminal for prompts, but must survive Ctrl-C, which some commands forward to a container.
     let mut ssh = Command::new("/bin/sh");
     ssh.args(["-c", r#"trap '' INT QUIT; exec ssh "$@""#, "sh"]).args(ssh_arguments(address));
-    ssh.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs)).stderr(Stdio::piped());
-    Ok((ssh.spawn()?, UnixStream::from_std(ours)?))
+    ssh.stdin(OwnedFd::from(child_end.try_clone()?)).stdout(OwnedFd::from(child_end)).stderr(Stdio::piped());
+    Ok((ssh.spawn()?, UnixStream::from_std(parent_end)?))
 }
 
 fn ssh_arguments(address: &SshAddress) -> Vec<String> {

@@ -38,7 +38,7 @@ impl FromStr for ApiAddress {
 
     fn from_str(url: &str) -> Result<Self> {
         let invalid =
-            |why: &str| Error::new(Code::InvalidArgument, format!("{why}; expected tcp://HOST[:PORT]"));
+            |reason: &str| Error::new(Code::InvalidArgument, format!("{reason}; expected tcp://HOST[:PORT]"));
         let rest = url.strip_prefix("tcp://").or_else(|| url.strip_prefix("https://")).unwrap_or(url);
         let rest = rest.trim_end_matches('/');
         let (host, port) = match rest.rsplit_once(':').filter(|_| !rest.ends_with(']')) {

@@ -130,9 +130,9 @@ impl MemoryDirectory {
     }
 
     fn is_mounted(&self) -> bool {
-        let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
-        let here = device(&self.path);
-        here.is_some() && here != self.path.parent().and_then(device)
+        let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
+        let path_device = device(&self.path);
+        path_device.is_some() && path_device != self.path.parent().and_then(device)
     }
 
     fn mount(&self) -> io::Result<()> {

@@ -5,8 +5,8 @@ use jiff::civil::DateTime;
 use jiff::tz::Offset;
 
 /// Parses a timestamp such as `2026-11-21T01:02:03.123456789Z` into nanoseconds since the epoch.
-pub fn parse_nanos(stamp: &str) -> Option<u64> {
-    let time = DateTime::strptime("%Y-%m-%dT%H:%M:%S%.fZ", stamp).ok()?;
+pub fn parse_nanos(timestamp: &str) -> Option<u64> {
+    let time = DateTime::strptime("%Y-%m-%dT%H:%M:%S%.fZ", timestamp).ok()?;
     Offset::UTC.to_timestamp(time).ok()?.as_nanosecond().try_into().ok()
 }
 

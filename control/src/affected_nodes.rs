@@ -101,8 +101,8 @@ pub fn affected_between(before: &State, after: &State) -> AffectedNodes {
     let of_nodes = |state: &State| {
         let certificates =
             state.contents_by_kind(ContentKind::Secret).filter(|content| content.is_certificate());
-        let all = state.contents_by_kind(ContentKind::Credential).chain(certificates);
-        all.map(|content| (content.id, content.meta.version)).collect::<Vec<_>>()
+        let shared_contents = state.contents_by_kind(ContentKind::Credential).chain(certificates);
+        shared_contents.map(|content| (content.id, content.meta.version)).collect::<Vec<_>>()
     };
     if !before.shares_contents_with(after) && of_nodes(before) != of_nodes(after) {
         return AffectedNodes::All;
@@ -175,8 +175,8 @@ fn is_complete(state: &State, service: ServiceId) -> bool {
 fn assigned_fields(task: &Task) -> impl PartialEq {
     let started = task.observed >= Observed::Starting;
     let unhealthy = task.status.health == Health::Unhealthy;
-    let life = (task.desired, task.is_live(), started, unhealthy);
-    (task.node, life, Arc::as_ptr(&task.spec), task.addresses.clone(), task.claims.clone())
+    let lifecycle = (task.desired, task.is_live(), started, unhealthy);
+    (task.node, lifecycle, Arc::as_ptr(&task.spec), task.addresses.clone(), task.claims.clone())
 }
 
 #[cfg(test)]

@@ -99,14 +99,14 @@ fn allocate_addresses(
     let mut addresses: Vec<(NetworkId, Ipv4Addr)> = Vec::new();
     for id in &task.spec.networks {
         let Some(network) = state.network(*id) else { return Err(format!("network {id} is gone")) };
-        let found = match fixed.get(id) {
+        let allocated = match fixed.get(id) {
             Some(address) => Some(
                 address_in_use_error(state, &task.service_name, *id, *address).map_or(Ok(*address), Err)?,
             ),
             None if used_up.contains(id) => None,
             None => free_address(state, network, task.meta.number, reserved),
         };
-        let Some(address) = found else {
+        let Some(address) = allocated else {
             used_up.insert(*id);
             return Err(network_exhausted_error(network));
         };
@@ -168,8 +168,9 @@ pub(crate) fn free_address(
     let start = number.checked_rem(hosts)?;
     let at = |step: u64| range.nth_address(1 + (start + step) % hosts);
     let find = |is_free: &dyn Fn(Ipv4Addr) -> bool| {
-        let mut all = (0..hosts).filter_map(at);
-        all.find(|address| *address != network.gateway && !reserved.contains(address) && is_free(*address))
+        let mut candidates = (0..hosts).filter_map(at);
+        candidates
+            .find(|address| *address != network.gateway && !reserved.contains(address) && is_free(*address))
     };
     find(&|address| state.address_owner(network.id, address).is_none())
         // As a last resort, reclaim a gateway's address, since gateways also work without one.
@@ -238,7 +239,7 @@ pub(crate) fn allocate_ports(
     current: &[PublishedPort],
 ) -> Result<Vec<PublishedPort>, String> {
     let mut reusable: Vec<PublishedPort> = current.to_vec();
-    let mut taken: BTreeSet<(u16, Protocol)> = spec
+    let mut used_ports: BTreeSet<(u16, Protocol)> = spec
         .ports
         .iter()
         .filter_map(|port| port.published.map(|published| (published, port.protocol)))
@@ -264,30 +265,30 @@ pub(crate) fn allocate_ports(
                 published
             }
             None => {
-                let same = |p: &PublishedPort| {
+                let is_same_port = |p: &PublishedPort| {
                     *p == at(p.published)
                         && DYNAMIC_PORTS.contains(&p.published)
-                        && !taken.contains(&(p.published, protocol))
+                        && !used_ports.contains(&(p.published, protocol))
                 };
-                match reusable.iter().position(same) {
+                match reusable.iter().position(is_same_port) {
                     Some(position) => reusable.remove(position).published,
-                    None => free_port(state, protocol, &taken, 0)
+                    None => free_port(state, protocol, &used_ports, 0)
                         .ok_or("all ports from 30000 to 32767 are in use; specify one with `published`")?,
                 }
             }
         };
-        taken.insert((published, protocol));
+        used_ports.insert((published, protocol));
         ports.push(at(published));
     }
     Ok(ports)
 }
 
-/// The first dynamic port, from an `offset` into the range, that is not `taken` and that no service uses. That excludes
+/// The first dynamic port, from an `offset` into the range, that is not `used_ports` and that no service uses. That excludes
 /// the ports of the service that asks, since another of its port entries may keep them.
 pub fn free_port(
     state: &State,
     protocol: Protocol,
-    taken: &BTreeSet<(u16, Protocol)>,
+    used_ports: &BTreeSet<(u16, Protocol)>,
     offset: usize,
 ) -> Option<u16> {
     let in_use: BTreeSet<_> = state
@@ -299,7 +300,7 @@ pub fn free_port(
         .cycle()
         .skip(offset % DYNAMIC_PORTS.len())
         .take(DYNAMIC_PORTS.len())
-        .filter(|port| !in_use.contains(&(*port, protocol)) && !taken.contains(&(*port, protocol)))
+        .filter(|port| !in_use.contains(&(*port, protocol)) && !used_ports.contains(&(*port, protocol)))
         .find(|port| node_listening_on(state, *port).is_none())
 }
 
@@ -324,21 +325,21 @@ pub(crate) fn host_subnet(addr: &str) -> Option<Subnet> {
     }
 }
 
-/// The first subnet in the pools that overlaps none of `taken`.
-pub(crate) fn free_block(pools: &[Subnet], prefix: u8, taken: &[Subnet]) -> Option<Subnet> {
+/// The first subnet in the pools that overlaps none of `used_subnets`.
+pub(crate) fn free_block(pools: &[Subnet], prefix: u8, used_subnets: &[Subnet]) -> Option<Subnet> {
     let pools = pools.iter().filter(|pool| pool.prefix_len() <= prefix && prefix <= 32);
     pools.into_iter().find_map(|pool| {
         let step = 1u64 << (32 - prefix);
         let mut offset = 0;
         while let Some(base) = pool.nth_address(offset) {
             let subnet = Subnet::new(base, prefix).ok()?;
-            match taken.iter().find(|other| other.overlaps(subnet)) {
+            match used_subnets.iter().find(|other| other.overlaps(subnet)) {
                 None => return Some(subnet),
                 // Skip the overlapping subnet, which may be much larger than one step.
                 Some(other) => {
-                    let behind = u64::from(u32::from(other.base())) + other.size();
-                    let here = u64::from(u32::from(pool.base()));
-                    offset = behind.saturating_sub(here).next_multiple_of(step).max(offset + step);
+                    let other_end = u64::from(u32::from(other.base())) + other.size();
+                    let pool_base = u64::from(u32::from(pool.base()));
+                    offset = other_end.saturating_sub(pool_base).next_multiple_of(step).max(offset + step);
                 }
             }
         }
@@ -348,8 +349,8 @@ pub(crate) fn free_block(pools: &[Subnet], prefix: u8, taken: &[Subnet]) -> Opti
 
 /// The lowest unused VNI.
 pub(crate) fn free_vni(state: &State) -> Option<u32> {
-    let taken: BTreeSet<u32> = state.networks().map(|network| network.vni).collect();
-    (VNI_MIN..=VNI_MAX).find(|vni| !taken.contains(vni))
+    let used_vnis: BTreeSet<u32> = state.networks().map(|network| network.vni).collect();
+    (VNI_MIN..=VNI_MAX).find(|vni| !used_vnis.contains(vni))
 }
 
 /// The default gateway of a new network's containers: the first address.

@@ -62,9 +62,9 @@ impl RouteFiles {
     /// Collects the files of all routes.
     pub(crate) fn from_state(state: &State) -> Self {
         let certificates = state.contents_by_kind(ContentKind::Secret).filter(|it| it.is_certificate());
-        let own = certificates.filter(|it| !it.labels.contains_key(crate::model::ACME_LABEL));
+        let user_certificates = certificates.filter(|it| !it.labels.contains_key(crate::model::ACME_LABEL));
         let mut files = Self {
-            own_certificates: own.map(|it| it.current_version().1.payload).collect(),
+            own_certificates: user_certificates.map(|it| it.current_version().1.payload).collect(),
             ui_host: crate::http::ui::host(state).unwrap_or_default().into(),
             webhooks: webhooks::hosts(state).map(|(sync, host)| (sync.into(), host.into())).collect(),
             ..Self::default()
@@ -135,23 +135,24 @@ impl AssignedTask {
     /// with the settings that all containers take from the first.
     pub fn for_container(&self, index: usize) -> std::borrow::Cow<'_, Self> {
         let mut view = std::borrow::Cow::Borrowed(self);
-        let ([first, _, ..], Some(own)) = (&self.spec.containers[..], self.spec.containers.get(index)) else {
+        let ([first, _, ..], Some(container)) = (&self.spec.containers[..], self.spec.containers.get(index))
+        else {
             return view;
         };
-        let (task, mut own) = (view.to_mut(), own.clone());
+        let (task, mut container) = (view.to_mut(), container.clone());
         let spec = Arc::make_mut(&mut task.spec);
         if index > 0 {
-            task.registry_credential = self.other_credentials.get(&own.name).copied();
+            task.registry_credential = self.other_credentials.get(&container.name).copied();
             task.resource_claims.clear();
             spec.resources.generic.clear();
             (spec.resources.limits, spec.resources.reservations) = self.spec.container_resources(index);
-            own.hostname.clone_from(&first.hostname);
-            own.options.domainname.clone_from(&first.options.domainname);
-            own.options.dns.clone_from(&first.options.dns);
-            own.options.hosts.extend(first.options.hosts.iter().cloned());
-            own.options.shm_bytes = first.options.shm_bytes;
+            container.hostname.clone_from(&first.hostname);
+            container.options.domainname.clone_from(&first.options.domainname);
+            container.options.dns.clone_from(&first.options.dns);
+            container.options.hosts.extend(first.options.hosts.iter().cloned());
+            container.options.shm_bytes = first.options.shm_bytes;
         }
-        spec.containers = vec![own];
+        spec.containers = vec![container];
         view
     }
 
@@ -189,7 +190,7 @@ impl AssignedTask {
             ..
         } = self;
         let Self {
-            is_terminal: ended,
+            is_terminal,
             was_started: started,
             is_unhealthy: unhealthy,
             registry_credential: credential,
@@ -197,7 +198,7 @@ impl AssignedTask {
         } = self;
         let is_live = task.is_live();
         (id, service, slot, desired) == (&task.id, &task.service, &task.slot, &task.desired)
-            && *ended != is_live
+            && *is_terminal != is_live
             && *started == (task.observed >= Observed::Starting)
             && *unhealthy == (is_live && task.status.health == Health::Unhealthy)
             && (spec, service_name) == (&task.spec, &task.service_name)
@@ -273,11 +274,11 @@ impl Assignment {
 
         let credentials = registry_credentials(state);
         let needed = |task: &&Arc<Task>| {
-            let others = other_credentials(state, task).into_values();
+            let extra_credentials = other_credentials(state, task).into_values();
             task.spec
                 .payload_ids()
                 .chain(pull_credential(&credentials, task))
-                .chain(others)
+                .chain(extra_credentials)
                 .collect::<Vec<_>>()
         };
         let certificates = gateway_certificates(state, node);
@@ -402,8 +403,8 @@ fn gateway_certificates(state: &State, node: NodeId) -> BTreeSet<PayloadId> {
 
 /// The credentials for registries, by their namespace and the registry's host.
 fn registry_credentials(state: &State) -> BTreeMap<&str, PayloadId> {
-    let all = state.contents_by_kind(ContentKind::Credential);
-    all.map(|content| (content.name.as_str(), content.current_version().1.payload)).collect()
+    let credentials = state.contents_by_kind(ContentKind::Credential);
+    credentials.map(|content| (content.name.as_str(), content.current_version().1.payload)).collect()
 }
 
 /// The credentials with which a live task's image is pulled, if there are any for its registry.
@@ -417,13 +418,13 @@ fn pull_credential(credentials: &BTreeMap<&str, PayloadId>, task: &Task) -> Opti
 
 /// Like [`pull_credential`], for the containers after the first.
 fn other_credentials(state: &State, task: &Task) -> BTreeMap<String, PayloadId> {
-    let others = task.spec.containers.iter().skip(1).filter(|_| task.is_live());
-    let found = others.filter_map(|container| {
+    let other_containers = task.spec.containers.iter().skip(1).filter(|_| task.is_live());
+    let credentials = other_containers.filter_map(|container| {
         let name = sibling(&task.service_name, images::registry_host(&container.image));
         let credential = state.content_by_name(ContentKind::Credential, &name)?;
         Some((container.name.clone(), credential.current_version().1.payload))
     });
-    found.collect()
+    credentials.collect()
 }
 
 impl AssignmentDelta {

@@ -60,10 +60,10 @@ pub fn record_report(state: &State, node: NodeId, key_id: &str) -> Option<Change
 
 /// The managers that have not applied the last change of the unlock key, each with the consequence.
 pub fn pending_managers(state: &State) -> impl Iterator<Item = (&Arc<Node>, &'static str)> {
-    let wanted = state.cluster().map_or("", |cluster| cluster.unlock_key_id.as_str());
+    let current_key_id = state.cluster().map_or("", |cluster| cluster.unlock_key_id.as_str());
     let managers = state.nodes().filter(|node| node.role == Role::Manager && node.status != NodeStatus::Left);
     managers.filter_map(move |node| match key_id_of(state, node.id) {
-        key_id if key_id == wanted => None,
+        key_id if key_id == current_key_id => None,
         "" => Some((node, "has not locked its keys yet, so its disk still exposes the cluster's secrets")),
         _ => Some((
             node,

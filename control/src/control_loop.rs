@@ -197,10 +197,10 @@ pub(crate) fn schedule_pending_tasks(builder: &mut PlanBuilder) {
         }
         let before = builder.len();
         reconcile_volumes(builder);
-        let mut again = orchestrator::resolve_deadlocks(builder);
+        let mut retry_services = orchestrator::resolve_deadlocks(builder);
         // Unschedulable slots may allow other slots of their service to continue.
-        again.extend(orchestrator::unschedulable_services(builder.state()));
-        again.into_iter().for_each(|service| orchestrator::reconcile(builder, service));
+        retry_services.extend(orchestrator::unschedulable_services(builder.state()));
+        retry_services.into_iter().for_each(|service| orchestrator::reconcile(builder, service));
         if builder.len() == before {
             break;
         }

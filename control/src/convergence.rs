@@ -84,10 +84,10 @@ pub fn desired_task_count(state: &State, service: &Service) -> u32 {
 /// runs of cron jobs.
 pub fn cluster_desired_count(state: &State) -> u32 {
     let is_one_shot = |service: &&Arc<Service>| service.may_complete();
-    let done =
+    let completed =
         state.services().filter(is_one_shot).filter_map(|it| Some(service_progress(state, it.id)?.completed));
     let services = state.services().filter(|service| service.run_of.is_none());
-    services.map(|service| desired_task_count(state, service)).sum::<u32>().saturating_sub(done.sum())
+    services.map(|service| desired_task_count(state, service)).sum::<u32>().saturating_sub(completed.sum())
 }
 
 /// How long all tasks must have run before a rollout succeeds.
@@ -170,8 +170,8 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
             // A task on a lost node will not stop while the client waits.
             progress.stopping += u32::from(!lost && task.node.is_some());
         }
-        let seen = state.node_of_task(task).is_some_and(|node| node.status == NodeStatus::Ready);
-        if task.is_wanted() && seen && task.is_serving() {
+        let is_node_ready = state.node_of_task(task).is_some_and(|node| node.status == NodeStatus::Ready);
+        if task.is_wanted() && is_node_ready && task.is_serving() {
             running.insert(task.slot);
             if is_settled_on(state, service, task) {
                 current.insert(task.slot);
@@ -187,15 +187,15 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
     (progress.running, progress.up_to_date) = (count(running), count(current));
     let slots = open_slots(state, service.id);
     let moved = slots.values().find_map(|tasks| orchestrator::moving_volume(state, service, tasks.first()?));
-    let ended = slots
+    let finished_tasks = slots
         .values()
         .filter(|tasks| will_not_restart(service, tasks) || orchestrator::has_finished(state, service, tasks))
         .filter_map(|tasks| tasks.last());
-    let (done, failed): (Vec<_>, Vec<_>) = ended.partition(|task| {
+    let (succeeded, failed): (Vec<_>, Vec<_>) = finished_tasks.partition(|task| {
         task.observed == Observed::Completed && !orchestrator::has_exited_early(state, service, task)
     });
-    let done = done.iter().filter(|task| orchestrator::is_open(state, service, task.slot)).count();
-    progress.completed += u32::try_from(done).unwrap_or(0);
+    let succeeded = succeeded.iter().filter(|task| orchestrator::is_open(state, service, task.slot)).count();
+    progress.completed += u32::try_from(succeeded).unwrap_or(0);
     let given_up = failed.first().copied();
     let paused = service.update_status.as_ref().filter(|status| status.state.is_paused());
     let updating = service.update_status.as_ref().is_some_and(|status| status.state.is_moving());
@@ -209,8 +209,8 @@ pub fn service_progress(state: &State, service: ServiceId) -> Option<ServiceProg
     let expired = service.expired_at.is_some() && !reached;
     // A job continues with its other slots after one slot has exhausted its restart policy.
     let given_up = given_up.filter(|_| {
-        let over = |tasks: &Vec<Arc<Task>>| is_done(tasks) || will_not_restart(service, tasks);
-        !progress.is_job || slots.len() >= progress.replicas as usize && slots.values().all(over)
+        let is_finished = |tasks: &Vec<Arc<Task>>| is_done(tasks) || will_not_restart(service, tasks);
+        !progress.is_job || slots.len() >= progress.replicas as usize && slots.values().all(is_finished)
     });
     progress.status = match () {
         () if expired => ConvergenceStatus::GivenUp,
@@ -255,8 +255,8 @@ pub fn blocked_reason(state: &State, service: &Service) -> Option<String> {
 
 /// Whether all tasks of a removed service are gone. Tasks on lost nodes are ignored; they stop when their node returns.
 pub fn is_removed(state: &State, service: ServiceId) -> bool {
-    let mut left = state.tasks_of(service).filter(|task| task.is_live() && !state.is_lost(task));
-    state.service(service).is_none() && left.next().is_none()
+    let mut remaining_tasks = state.tasks_of(service).filter(|task| task.is_live() && !state.is_lost(task));
+    state.service(service).is_none() && remaining_tasks.next().is_none()
 }
 
 /// Returns a message if a service that was never updated has exceeded the progress deadline in its update config.

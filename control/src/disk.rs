@@ -65,14 +65,14 @@ impl Thresholds {
     /// Whether the disk is under pressure. `was_under_pressure` keeps the result from flapping.
     pub fn detect_pressure(self, usage: DiskUsage, was_under_pressure: bool) -> Option<DiskPressure> {
         let threshold = Some(u64::from(self.pressure_percent())).filter(|percent| *percent < 100)?;
-        let (threshold, plenty) = match was_under_pressure {
+        let (threshold, sufficient_bytes) = match was_under_pressure {
             true => (
                 threshold.saturating_sub(HYSTERESIS_PERCENT).max(1),
                 SUFFICIENT_FREE_BYTES + SUFFICIENT_FREE_BYTES / 10,
             ),
             false => (threshold, SUFFICIENT_FREE_BYTES),
         };
-        let has_plenty = self.pressure.is_none() && usage.available_bytes >= plenty;
+        let has_plenty = self.pressure.is_none() && usage.available_bytes >= sufficient_bytes;
         if usage.space_percent() >= threshold && !has_plenty {
             return Some(DiskPressure::Space);
         }

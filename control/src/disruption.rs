@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 /// serving task and has none counts against the budget, whatever the cause.
 pub(crate) fn remaining_budget(state: &State, service: &Service) -> Option<usize> {
     let max = service.spec.scheduling.map(|it| it.max_disrupted).filter(|max| *max != 0)?;
-    let mut serves: BTreeMap<Slot, bool> = BTreeMap::new();
+    let mut serving: BTreeMap<Slot, bool> = BTreeMap::new();
     // The slot of a task that was just stopped may not have its next task yet.
     let is_leaving =
         |task: &Task| task.is_live() && task.desired == Desired::Shutdown && !state.is_lost(task);
     for task in state.tasks_of(service.id).filter(|task| task.is_wanted() || is_leaving(task)) {
         let is_over = task.observed == Observed::Completed || service.spec.mode.is_job() && !task.is_live();
         if !is_over {
-            *serves.entry(task.slot).or_default() |=
+            *serving.entry(task.slot).or_default() |=
                 task.is_wanted() && task.is_serving() && !state.is_lost(task);
         }
     }
-    Some((max as usize).saturating_sub(serves.values().filter(|serves| !**serves).count()))
+    Some((max as usize).saturating_sub(serving.values().filter(|serving| !**serving).count()))
 }
 
 /// Whether a preempted task of the service is still stopping.

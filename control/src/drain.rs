@@ -62,8 +62,8 @@ fn describe_state(task: &Task) -> String {
 /// A task in another slot that blocks `task` because it is not running yet. A service moves only a limited number of
 /// tasks at a time.
 fn blocking_task<'a>(state: &'a State, service: &Service, task: &Task) -> Option<&'a Arc<Task>> {
-    let coming = |other: &&Arc<Task>| {
+    let is_starting = |other: &&Arc<Task>| {
         other.slot != task.slot && other.is_live() && other.is_wanted() && other.observed != Observed::Running
     };
-    state.tasks_of(service.id).filter(coming).min_by_key(|other| other.meta.number)
+    state.tasks_of(service.id).filter(is_starting).min_by_key(|other| other.meta.number)
 }

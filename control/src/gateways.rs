@@ -71,17 +71,18 @@ fn plan_changes(state: &State) -> (Vec<Change>, bool) {
         .filter_map(|service| service.spec.task.networks.first().copied())
         .collect();
     let allocated: BTreeSet<NetworkId> = state.gateway_addresses().map(|(_, network, _)| network).collect();
-    let left: BTreeSet<NetworkId> =
+    let draining_networks: BTreeSet<NetworkId> =
         allocated.difference(&routed).filter(|network| has_routed_tasks(state, **network)).copied().collect();
-    let mut is_complete = left.is_empty();
+    let mut is_complete = draining_networks.is_empty();
 
     let is_over = |node: NodeId, network: NetworkId| {
         !state.node(node).is_some_and(|node| has_gateway(node))
-            || !routed.contains(&network) && !left.contains(&network)
+            || !routed.contains(&network) && !draining_networks.contains(&network)
     };
-    let over = state.gateway_addresses().filter(|(node, network, _)| is_over(*node, *network));
-    let mut changes: Vec<Change> =
-        over.map(|(node, network, _)| Change::SetGateway { node, network, address: None }).collect();
+    let stale_addresses = state.gateway_addresses().filter(|(node, network, _)| is_over(*node, *network));
+    let mut changes: Vec<Change> = stale_addresses
+        .map(|(node, network, _)| Change::SetGateway { node, network, address: None })
+        .collect();
     for network in routed.into_iter().filter_map(|id| state.network(id)) {
         let needs_address =
             |node: &&Arc<Node>| has_gateway(node) && state.gateway_address(node.id, network.id).is_none();

@@ -75,13 +75,13 @@ fn headroom_within_budget(state: &State, now: Timestamp, mut work: usize) -> Hea
         state.nodes().filter(|node| !node.status.is_lost()).filter_map(movable).collect();
     candidates
         .sort_by_key(|(node, tasks)| (Reverse(reserved_share(node, tasks)), Reverse(tasks.len()), node.id));
-    let all: usize = state.nodes().map(|node| state.tasks_on(node.id).count()).sum();
+    let task_count: usize = state.nodes().map(|node| state.tasks_on(node.id).count()).sum();
     let pinned_tasks = count_pinned_tasks(state);
     let mut report = Headroom { candidate_nodes: candidates.len(), pinned_tasks, ..Headroom::default() };
     for (node, tasks) in candidates {
         let services: BTreeSet<ServiceId> = tasks.iter().map(|task| task.service).collect();
-        let Some(left) = work.checked_sub(nodes + all + services.len() * nodes) else { break };
-        work = left;
+        let Some(remaining) = work.checked_sub(nodes + task_count + services.len() * nodes) else { break };
+        work = remaining;
         report.examined_nodes += 1;
         let shortfalls = simulate_node_loss(state, now, &node, &tasks, &services);
         if !shortfalls.is_empty() {
@@ -110,8 +110,9 @@ fn is_replica(state: &State, task: &Task) -> bool {
 
 /// The share of a node that these tasks reserve, in millionths: of CPU or memory, whichever is higher.
 fn reserved_share(node: &Node, tasks: &[Arc<Task>]) -> u128 {
-    let sum = |of: fn(&Task) -> u64| tasks.iter().map(|task| u128::from(of(task))).sum::<u128>();
-    let share = |used: u128, all: u64| (used * 1_000_000).checked_div(u128::from(all)).unwrap_or(0);
+    let sum =
+        |amount_of: fn(&Task) -> u64| tasks.iter().map(|task| u128::from(amount_of(task))).sum::<u128>();
+    let share = |used: u128, total: u64| (used * 1_000_000).checked_div(u128::from(total)).unwrap_or(0);
     let capacity = node.description.capacity;
     let cpus = share(sum(|task| task.spec.total_reservations().nano_cpus), capacity.nano_cpus);
     cpus.max(share(sum(|task| task.spec.total_reservations().memory_bytes), capacity.memory_bytes))
@@ -128,10 +129,10 @@ fn simulate_node_loss(
     let mut builder = PlanBuilder::new(state, now);
     let (id, was, status) = (node.id, node.status, NodeStatus::Down);
     builder.propose(Change::SetNodeStatus { node: id, was, status, message: String::new() });
-    let ends = |task: &&Arc<Task>| {
+    let becomes_orphaned = |task: &&Arc<Task>| {
         state.service(task.service).is_some() && state.node_loss_policy(task) != OnNodeLoss::Replace
     };
-    for task in tasks.iter().filter(ends) {
+    for task in tasks.iter().filter(becomes_orphaned) {
         let (observed, message) = (Observed::Orphaned, String::new());
         builder.propose(Change::EndTask { task: task.id, observed, message });
     }

@@ -82,13 +82,17 @@ impl HealthMonitor {
     }
 
     fn next_probe_at(&self, from: Timestamp) -> Timestamp {
-        let (regular, ends) = (from.after(self.check.interval), self.start_period_end());
-        if self.status != Status::Starting || from >= ends {
+        let (regular, start_period_end) = (from.after(self.check.interval), self.start_period_end());
+        if self.status != Status::Starting || from >= start_period_end {
             return regular;
         }
-        let soon = from.after(self.check.start_interval);
+        let startup_probe_at = from.after(self.check.start_interval);
         // Without a start period, check no later than Docker's first check would run.
-        if self.check.start_period.is_zero() { soon.min(ends) } else { soon }
+        if self.check.start_period.is_zero() {
+            startup_probe_at.min(start_period_end)
+        } else {
+            startup_probe_at
+        }
     }
 }
 

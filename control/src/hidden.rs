@@ -57,8 +57,8 @@ impl Masking {
     pub fn mask_task(self, spec: &Arc<TaskSpec>, visible: &str) -> Arc<TaskSpec> {
         let mut masked = TaskSpec::clone(spec);
         for container in &mut masked.containers {
-            let own = container.labels.get(VISIBLE_LABEL).filter(|_| visible.is_empty());
-            let visible = own.map_or(visible, String::as_str);
+            let container_label = container.labels.get(VISIBLE_LABEL).filter(|_| visible.is_empty());
+            let visible = container_label.map_or(visible, String::as_str);
             let hooks = container.options.post_start.iter_mut().chain(&mut container.options.pre_stop);
             let variables = container.env.iter_mut().chain(hooks.flat_map(|hook| &mut hook.env));
             for variable in variables.filter(|it| self.hides(&it.name, &it.value, visible)) {
@@ -164,12 +164,12 @@ pub(crate) fn restore_redacted(
         for variable in container.env.iter_mut().filter(|variable| variable.value == REDACTED) {
             variable.value = resolve_placeholder(&variable.name, existing.unwrap_or_default())?;
         }
-        let former = before
+        let previous = before
             .and_then(|before| before.task.matching_container(at, &container.name))
             .map(|it| &it.options);
-        let mut former = former.into_iter().flat_map(|it| it.post_start.iter().chain(&it.pre_stop));
+        let mut previous = previous.into_iter().flat_map(|it| it.post_start.iter().chain(&it.pre_stop));
         for hook in container.options.post_start.iter_mut().chain(&mut container.options.pre_stop) {
-            let existing = former.next().map_or(&[][..], |hook| &hook.env);
+            let existing = previous.next().map_or(&[][..], |hook| &hook.env);
             for variable in hook.env.iter_mut().filter(|variable| variable.value == REDACTED) {
                 variable.value = resolve_placeholder(&variable.name, existing)?;
             }
@@ -196,10 +196,10 @@ fn redact_header(header: &str) -> String {
 
 fn reveal_headers(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Rejection> {
     for (at, container) in Arc::make_mut(&mut spec.task).containers.iter_mut().enumerate() {
-        let former = before.and_then(|it| it.task.matching_container(at, &container.name));
+        let previous = before.and_then(|it| it.task.matching_container(at, &container.name));
         for (position, header) in probe_headers(container).filter(|(_, it)| **it == redact_header(it)) {
-            let mut former = former.cloned();
-            let current = former
+            let mut previous = previous.cloned();
+            let current = previous
                 .iter_mut()
                 .flat_map(probe_headers)
                 .find(|it| it.0 == position && redact_header(it.1) == *header);

@@ -13,7 +13,7 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), Rejection> {
         return Ok(());
     }
     let mut settings = task.containers.iter().flat_map(|container| container.options.sysctls.keys());
-    let why = if !task.networks.is_empty() {
+    let reason = if !task.networks.is_empty() {
         "containers on the host network cannot join other networks; omit one of them, or remove it with --network-rm".to_owned()
     } else if let Some(port) = endpoint.ports.iter().find(|port| port.mode == PortMode::Ingress) {
         format!(
@@ -33,7 +33,7 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), Rejection> {
     } else {
         return Ok(());
     };
-    Err(Rejection::Invalid(format!("network host: {why}")))
+    Err(Rejection::Invalid(format!("network host: {reason}")))
 }
 
 /// A warning about published ports that the cluster does not serve. As in Docker Swarm, they are accepted if

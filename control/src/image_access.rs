@@ -125,11 +125,12 @@ pub fn mark_private_images(
     let is_allowed = allows_private_images(state, caller, spec);
     for (index, container) in Arc::make_mut(&mut spec.task).containers.iter_mut().enumerate() {
         let is_pinned = container.pinned_image().contains('@');
-        let former = before.and_then(|before| before.task.matching_container(index, &container.name));
-        container.uses_private_images = match former.filter(|former| has_same_image(former, container)) {
-            Some(former) => {
+        let previous = before.and_then(|before| before.task.matching_container(index, &container.name));
+        container.uses_private_images = match previous.filter(|previous| has_same_image(previous, container))
+        {
+            Some(previous) => {
                 let only_restarts = !caller.can(Action::WriteService, namespace_of(&spec.name));
-                former.uses_private_images && (is_pinned || is_allowed || only_restarts)
+                previous.uses_private_images && (is_pinned || is_allowed || only_restarts)
             }
             None => is_allowed && !is_builtin(&container.image),
         };

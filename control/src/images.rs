@@ -116,14 +116,15 @@ pub fn resolve_image(
     };
     let reason = if first.is_request_origin { " because the command was run there" } else { "" };
     let from = format!("from node {}", first.manager);
-    let others =
+    let conflicting =
         local_images.iter().filter(|other| other.by_hand && other.image.digest != first.image.digest);
-    let others: Vec<String> =
-        others.map(|other| format!("{} has {}", other.manager, short_digest(&other.image.digest))).collect();
-    let warning = (!others.is_empty()).then(|| {
+    let conflicting: Vec<String> = conflicting
+        .map(|other| format!("{} has {}", other.manager, short_digest(&other.image.digest)))
+        .collect();
+    let warning = (!conflicting.is_empty()).then(|| {
         format!(
             "managers have different images under the name {name}: {}, and {} has {}, which is used{reason}",
-            others.join(", "),
+            conflicting.join(", "),
             first.manager,
             short_digest(&first.image.digest)
         )
@@ -159,11 +160,14 @@ pub struct RetainedImage {
 pub fn retained_images(state: &State) -> Vec<RetainedImage> {
     let mut images: BTreeMap<_, RetainedImage> = BTreeMap::new();
     let of_services = state.services().filter(|service| !service.is_finished_run()).flat_map(|service| {
-        let former = service.previous.iter().map(|revision| (&revision.spec, None));
+        let previous_specs = service.previous.iter().map(|revision| (&revision.spec, None));
         let pending = service.pending.iter().map(|pending| (&pending.spec, Some(service.rollout.at)));
         // A run does not request its image again.
         let current = (&service.spec, Some(service.spec_since).filter(|_| service.run_of.is_none()));
-        former.chain([current]).chain(pending).map(|(spec, since)| (service.workload_name(), spec, since))
+        previous_specs
+            .chain([current])
+            .chain(pending)
+            .map(|(spec, since)| (service.workload_name(), spec, since))
     });
     let of_cron_jobs = state.cron_jobs().map(|job| (&job.name, &job.job, Some(job.updated_at)));
     for (user, spec, since) in of_services.chain(of_cron_jobs) {

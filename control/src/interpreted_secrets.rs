@@ -61,8 +61,9 @@ pub fn check_changes(
     // Registry logins are only reported, because Kubernetes accepts any login in a pull secret.
     for secret in transaction.state.contents_by_kind(ContentKind::Secret) {
         let Some(defect) = find_defect(&transaction.state, secret, validate) else { continue };
-        let same = state.content(secret.id).filter(|it| it.current_version().0 == secret.current_version().0);
-        if same.and_then(|it| find_defect(state, it, validate)).as_ref() != Some(&defect) {
+        let unchanged =
+            state.content(secret.id).filter(|it| it.current_version().0 == secret.current_version().0);
+        if unchanged.and_then(|it| find_defect(state, it, validate)).as_ref() != Some(&defect) {
             return Err(Rejection::Invalid(defect.message));
         }
     }

@@ -112,8 +112,8 @@ pub fn required_by_task(spec: &TaskSpec) -> u32 {
 
 /// Whether a node supports everything in a task's spec.
 pub(crate) fn node_supports(node: &Node, spec: &TaskSpec) -> bool {
-    let its = reported_by_node(&node.description);
-    its >= LATEST || its >= required_by_task(spec)
+    let node_level = reported_by_node(&node.description);
+    node_level >= LATEST || node_level >= required_by_task(spec)
 }
 
 /// Whether a node supports the namespace of the service with this name.

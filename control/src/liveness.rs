@@ -119,16 +119,17 @@ impl Heartbeats {
 
     /// Records a heartbeat of a node.
     pub fn record_heartbeat(&mut self, node: NodeId, at: Timestamp) {
-        let late = (self.nodes.len() >= congestion::NODES_MIN)
+        let late_range = (self.nodes.len() >= congestion::NODES_MIN)
             .then(|| self.interval() + HEARTBEAT_INTERVAL * 2..DOWN_MAX);
-        let beat = self.nodes.entry(node).or_insert(LastHeartbeat { at, longest_gap: HEARTBEAT_INTERVAL });
-        let pause = at.since(beat.at.max(self.tracking_since));
+        let heartbeat =
+            self.nodes.entry(node).or_insert(LastHeartbeat { at, longest_gap: HEARTBEAT_INTERVAL });
+        let gap = at.since(heartbeat.at.max(self.tracking_since));
         // A gap this long was an outage, and does not reflect the node's normal jitter.
-        if pause < DOWN_AFTER {
-            beat.longest_gap = pause.max(beat.longest_gap.mul_f32(0.9)).max(HEARTBEAT_INTERVAL);
+        if gap < DOWN_AFTER {
+            heartbeat.longest_gap = gap.max(heartbeat.longest_gap.mul_f32(0.9)).max(HEARTBEAT_INTERVAL);
         }
-        beat.at = if beat.at.is_ahead_of(at) { at } else { beat.at.max(at) };
-        self.congestion.record(at, late.is_some_and(|it| it.contains(&pause)).then_some(pause));
+        heartbeat.at = if heartbeat.at.is_ahead_of(at) { at } else { heartbeat.at.max(at) };
+        self.congestion.record(at, late_range.is_some_and(|it| it.contains(&gap)).then_some(gap));
     }
 
     /// Records the wall clock in a manager's heartbeat. Returns whether there was no recent reading of it, in which
@@ -153,7 +154,7 @@ impl Heartbeats {
     /// Records that the cluster's time was set back to `now`, so that no node's last heartbeat lies in the future.
     pub fn set_back(&mut self, now: Timestamp) {
         self.tracking_since = self.tracking_since.min(now);
-        self.nodes.values_mut().for_each(|beat| beat.at = beat.at.min(now));
+        self.nodes.values_mut().for_each(|heartbeat| heartbeat.at = heartbeat.at.min(now));
     }
 
     /// Records that the leader itself was not running until `at`, because it or its machine was paused.
@@ -177,7 +178,7 @@ impl Heartbeats {
 
     /// When this leader last received a heartbeat from a node.
     pub fn last_heartbeat_at(&self, node: NodeId) -> Option<Timestamp> {
-        self.nodes.get(&node).map(|beat| beat.at)
+        self.nodes.get(&node).map(|heartbeat| heartbeat.at)
     }
 
     /// The time from which a node's heartbeat timeout is measured. Opening a session counts as contact, since the
@@ -204,11 +205,13 @@ impl Heartbeats {
     /// The heartbeat timeouts after which a node is suspect and down. A node that is often late,
     /// because its machine is slow or loaded, gets more time. So do all nodes while many are late.
     pub fn timeouts(&self, node: NodeId) -> (Duration, Duration) {
-        let beat = self.nodes.get(&node);
-        let gap =
-            beat.map_or(Duration::ZERO, |it| it.longest_gap).max(self.interval()).max(self.congestion.gap());
+        let heartbeat = self.nodes.get(&node);
+        let gap = heartbeat
+            .map_or(Duration::ZERO, |it| it.longest_gap)
+            .max(self.interval())
+            .max(self.congestion.gap());
         // After a leader change, nodes need a moment to open a session with the new leader.
-        let suspect_min = if beat.is_some() { SUSPECT_AFTER } else { SUSPECT_AFTER * 2 };
+        let suspect_min = if heartbeat.is_some() { SUSPECT_AFTER } else { SUSPECT_AFTER * 2 };
         ((gap * 5 / 2).clamp(suspect_min, SUSPECT_MAX), (gap * 5).clamp(DOWN_AFTER, DOWN_MAX))
     }
 }
@@ -240,8 +243,8 @@ pub fn rescheduling_pause(
 
 /// The pause in rescheduling, derived from the stored state alone. For managers that receive no heartbeats.
 pub fn rescheduling_pause_from_state(state: &State, now: Timestamp) -> Option<ReschedulingPause> {
-    let held = state.nodes().any(|node| node.status == NodeStatus::Suspect);
-    held.then(|| rescheduling_pause_if(state, now, |node| node.status != NodeStatus::Ready)).flatten()
+    let has_suspect = state.nodes().any(|node| node.status == NodeStatus::Suspect);
+    has_suspect.then(|| rescheduling_pause_if(state, now, |node| node.status != NodeStatus::Ready)).flatten()
 }
 
 fn rescheduling_pause_if(
@@ -249,7 +252,7 @@ fn rescheduling_pause_if(
     now: Timestamp,
     is_unresponsive: impl Fn(&Node) -> bool,
 ) -> Option<ReschedulingPause> {
-    let (mut silent, mut nodes, mut back) = (0, 0, Vec::new());
+    let (mut unresponsive, mut nodes, mut recovery_deadlines) = (0, 0, Vec::new());
     for node in state.nodes() {
         let recent = now.since(node.status_since) < RESCHEDULING_PAUSE;
         match node.status {
@@ -262,20 +265,23 @@ fn rescheduling_pause_if(
         // A node that has only just joined does not count as having reconnected.
         let was_away = node.status_since > node.meta.created_at.after(DOWN_AFTER);
         if is_unresponsive(node) {
-            silent += 1;
+            unresponsive += 1;
         } else if node.status == NodeStatus::Ready && was_away && now < until {
-            back.push(until);
+            recovery_deadlines.push(until);
         }
     }
     let are_many = |missing: usize| missing * 100 > nodes * RESCHEDULING_PAUSE_PERCENT;
-    if nodes < RESCHEDULING_PAUSE_NODES_MIN || silent == 0 || !are_many(silent + back.len()) {
+    if nodes < RESCHEDULING_PAUSE_NODES_MIN
+        || unresponsive == 0
+        || !are_many(unresponsive + recovery_deadlines.len())
+    {
         return None;
     }
     // Find how many reconnected nodes must still count as missing for the pause to continue.
-    let needed = (0..=back.len()).find(|some| are_many(silent + some))?;
-    back.sort_unstable_by(|one, other| other.cmp(one));
-    let until = needed.checked_sub(1).map(|last| back[last]);
-    Some(ReschedulingPause { unresponsive_nodes: silent, nodes, until })
+    let needed = (0..=recovery_deadlines.len()).find(|count| are_many(unresponsive + count))?;
+    recovery_deadlines.sort_unstable_by(|one, other| other.cmp(one));
+    let until = needed.checked_sub(1).map(|last| recovery_deadlines[last]);
+    Some(ReschedulingPause { unresponsive_nodes: unresponsive, nodes, until })
 }
 
 pub(crate) fn update_node_statuses(builder: &mut PlanBuilder, heartbeats: &Heartbeats) {
@@ -346,11 +352,13 @@ fn evaluate_status(
     let since = heartbeats.last_contact(node, now);
     let (suspect_after, down_after) = heartbeats.timeouts(node.id);
     let down_after = if node.description.restarting { down_after.max(RESTART_TIMEOUT) } else { down_after };
-    let held = since.after(down_after.max(RESCHEDULING_PAUSE));
+    let pause_deadline = since.after(down_after.max(RESCHEDULING_PAUSE));
     let down_at = match rescheduling_pause {
         None => since.after(down_after),
-        Some(ReschedulingPause { until: None, .. }) => held,
-        Some(ReschedulingPause { until: Some(until), .. }) => since.after(down_after).max(until).min(held),
+        Some(ReschedulingPause { until: None, .. }) => pause_deadline,
+        Some(ReschedulingPause { until: Some(until), .. }) => {
+            since.after(down_after).max(until).min(pause_deadline)
+        }
     };
     match node.status {
         NodeStatus::Unknown | NodeStatus::Left => (node.status, None),

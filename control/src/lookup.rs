@@ -26,12 +26,12 @@ const CRON_HINT: &str = "; it is a cron job, so use `rswarm cron`";
 
 /// The service that `text` names.
 pub fn find_service(state: &State, text: &str) -> Result<Arc<Service>, Rejection> {
-    let all = state.services().map(|s| (s.id.to_string(), s.spec.name.clone(), s));
+    let candidates = state.services().map(|s| (s.id.to_string(), s.spec.name.clone(), s));
     // The name of a cron job must not select a service whose ID happens to begin with it.
     if state.cron_job(QualifiedName::normalize(text)).is_some() {
         return Err(Rejection::NotFound(format!("no such service: {text}{CRON_HINT}")));
     }
-    find("service", text, all.collect())
+    find("service", text, candidates.collect())
 }
 
 /// The cron job with this name.
@@ -57,11 +57,11 @@ fn find_network_among<'a, N: Clone + Deref<Target = Network> + 'a>(
     networks: impl Iterator<Item = &'a N>,
     text: &str,
 ) -> Result<N, Rejection> {
-    let all = networks.map(|n| (n.id.to_string(), n.name.clone(), n)).collect();
+    let candidates = networks.map(|n| (n.id.to_string(), n.name.clone(), n)).collect();
     find_described(
         "network",
         text,
-        all,
+        candidates,
         |id, _| id.to_owned(),
         |network, namespace| network.is_usable_by(namespace),
     )
@@ -69,11 +69,11 @@ fn find_network_among<'a, N: Clone + Deref<Target = Network> + 'a>(
 
 /// The secret, config or credential that `text` names.
 pub fn find_content(state: &State, kind: ContentKind, text: &str) -> Result<Arc<Content>, Rejection> {
-    let all = state.contents_by_kind(kind);
+    let candidates = state.contents_by_kind(kind);
     find(
         kind.word(),
         text,
-        all.map(|content| (content.id.to_string(), content.name.clone(), content)).collect(),
+        candidates.map(|content| (content.id.to_string(), content.name.clone(), content)).collect(),
     )
 }
 
@@ -83,8 +83,8 @@ pub fn find_node(state: &State, text: &str) -> Result<Arc<Node>, Rejection> {
         let status = format!("{:?}", node.status).to_lowercase();
         format!("{} is {status} at {}", node.id, node.addr)
     };
-    let all = state.nodes().map(|n| (n.id.to_string(), n.hostname.clone(), n));
-    find_described("node", text, all.collect(), |_, node| describe(node), |_, _| false)
+    let candidates = state.nodes().map(|n| (n.id.to_string(), n.hostname.clone(), n));
+    find_described("node", text, candidates.collect(), |_, node| describe(node), |_, _| false)
 }
 
 /// The task that `text` names. `web.1` is the newest live task of that slot, or else the newest task.
@@ -109,11 +109,15 @@ pub fn find_started_task(state: &State, text: &str) -> Result<Arc<Task>, Rejecti
     }
 }
 
-/// Finds a task by name. Prefers a task for which `fits` is true, then a live task, then the newest.
-fn find_task_preferring(state: &State, text: &str, fits: fn(&Task) -> bool) -> Result<Arc<Task>, Rejection> {
-    let named = state.tasks().filter(|task| task.name() == QualifiedName::normalize(text));
-    let named = named.max_by_key(|task| (fits(task), task.is_live(), task.meta.number));
-    match named {
+/// Finds a task by name. Prefers a task for which `is_preferred` is true, then a live task, then the newest.
+fn find_task_preferring(
+    state: &State,
+    text: &str,
+    is_preferred: fn(&Task) -> bool,
+) -> Result<Arc<Task>, Rejection> {
+    let by_name = state.tasks().filter(|task| task.name() == QualifiedName::normalize(text));
+    let by_name = by_name.max_by_key(|task| (is_preferred(task), task.is_live(), task.meta.number));
+    match by_name {
         Some(task) => Ok(task.clone()),
         None => find("task", text, state.tasks().map(|t| (t.id.to_string(), t.name(), t)).collect()),
     }
@@ -149,9 +153,10 @@ impl TaskSelection {
     /// The selected tasks, sorted by ID.
     pub fn select_from<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Arc<Task>> {
         // The tasks of a single service are found without scanning all others.
-        let only = self.services.first().filter(|_| self.services.len() == 1);
-        let all = only.is_none().then(|| state.tasks()).into_iter().flatten();
-        all.chain(only.into_iter().flat_map(|service| state.tasks_of(*service)))
+        let single_service = self.services.first().filter(|_| self.services.len() == 1);
+        let all_tasks = single_service.is_none().then(|| state.tasks()).into_iter().flatten();
+        all_tasks
+            .chain(single_service.into_iter().flat_map(|service| state.tasks_of(*service)))
             .filter(move |task| self.matches(task))
     }
 
@@ -174,13 +179,13 @@ pub fn find_any(state: &State, text: &str, kind: &str) -> Result<ObjectRef, Reje
         "task" => return task(),
         "" => {}
         other => {
-            let why = format!("unknown object type `{other}`; expected task, service, node or cron");
-            return Err(Rejection::Invalid(why));
+            let message = format!("unknown object type `{other}`; expected task, service, node or cron");
+            return Err(Rejection::Invalid(message));
         }
     }
-    for found in [service(), node(), task()] {
-        if !matches!(found, Err(Rejection::NotFound(_))) {
-            return found;
+    for result in [service(), node(), task()] {
+        if !matches!(result, Err(Rejection::NotFound(_))) {
+            return result;
         }
     }
     let task_names: Vec<String> = state.tasks().map(|task| task.name()).collect();
@@ -213,15 +218,15 @@ pub(crate) fn name_hint<'a>(name: &str, known: impl IntoIterator<Item = &'a str>
 }
 
 /// A full id takes precedence over a name, and a name over an id prefix.
-fn find<T: Clone>(kind: &str, text: &str, all: Vec<(String, String, &T)>) -> Result<T, Rejection> {
-    find_described(kind, text, all, |id, _| id.to_owned(), |_, _| false)
+fn find<T: Clone>(kind: &str, text: &str, candidates: Vec<(String, String, &T)>) -> Result<T, Rejection> {
+    find_described(kind, text, candidates, |id, _| id.to_owned(), |_, _| false)
 }
 
 /// Like [`find`]; `describe` helps the user to choose among several matches.
 fn find_described<T: Clone>(
     kind: &str,
     text: &str,
-    all: Vec<(String, String, &T)>,
+    candidates: Vec<(String, String, &T)>,
     describe: impl Fn(&str, &T) -> String,
     is_shared_with: impl Fn(&T, &str) -> bool,
 ) -> Result<T, Rejection> {
@@ -230,7 +235,7 @@ fn find_described<T: Clone>(
         return Err(Rejection::Invalid(format!("no {kind} specified; provide its name, id or id prefix")));
     }
     let in_scope = || {
-        all.iter().filter(|(_, name, object)| {
+        candidates.iter().filter(|(_, name, object)| {
             local == text || namespace_of(name) == namespace || is_shared_with(object, namespace)
         })
     };
@@ -238,8 +243,8 @@ fn find_described<T: Clone>(
         return Ok(T::clone(object));
     }
     for matches in [
-        all.iter().filter(|(_, name, _)| name == text).collect::<Vec<_>>(),
-        all.iter().filter(|(_, name, _)| name == QualifiedName::normalize(text)).collect(),
+        candidates.iter().filter(|(_, name, _)| name == text).collect::<Vec<_>>(),
+        candidates.iter().filter(|(_, name, _)| name == QualifiedName::normalize(text)).collect(),
         in_scope().filter(|(id, _, _)| id.starts_with(local)).collect(),
     ] {
         match matches.as_slice() {
@@ -257,7 +262,7 @@ fn find_described<T: Clone>(
         }
     }
     let text = QualifiedName::normalize(text);
-    let hint = name_hint(text, all.iter().map(|(_, name, _)| name.as_str()));
+    let hint = name_hint(text, candidates.iter().map(|(_, name, _)| name.as_str()));
     Err(Rejection::NotFound(format!("no such {kind}: {text}{hint}")))
 }
 

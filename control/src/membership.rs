@@ -41,20 +41,23 @@ pub fn membership_changes(state: &State, voters: &BTreeMap<RaftId, RaftMember>) 
         // The cluster's first changes have yet to be applied.
         return Vec::new();
     }
-    let gone: Vec<RaftId> = voters.keys().filter(|id| !members.contains_key(id)).copied().collect();
+    let removed_voters: Vec<RaftId> = voters.keys().filter(|id| !members.contains_key(id)).copied().collect();
     let missing = members.into_iter().filter(|(id, member)| voters.get(id) != Some(member));
     let mut steps: Vec<MembershipChange> = missing
         .map(|(id, member)| {
             // A node has one member ID at a time: if it was demoted and promoted again, the old one is removed first.
-            match gone.iter().find(|old| voters[old].node == member.node) {
+            match removed_voters.iter().find(|old| voters[old].node == member.node) {
                 Some(old) => MembershipChange::Remove(*old),
                 None => MembershipChange::Add(id, member),
             }
         })
         .collect();
-    let rest: Vec<MembershipChange> =
-        gone.into_iter().map(MembershipChange::Remove).filter(|step| !steps.contains(step)).collect();
-    steps.extend(rest);
+    let other_removals: Vec<MembershipChange> = removed_voters
+        .into_iter()
+        .map(MembershipChange::Remove)
+        .filter(|step| !steps.contains(step))
+        .collect();
+    steps.extend(other_removals);
     steps
 }
 

@@ -13,18 +13,18 @@ const SLOWDOWN_DIVISOR: u64 = 8;
 /// years, in milliseconds.
 const UNSET_CLOCK_JUMP_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
 
-/// Computes the cluster time in microseconds from the `wall` clock and the latest cluster time `seen`. `last` holds the
+/// Computes the cluster time in microseconds from the `wall` clock and the latest cluster time `last_seen`. `last` holds the
 /// time elapsed since the previous call on this machine, and that call's result. `just_started` is set only right after
 /// the machine has started, and returns whether its clock is known to be correct.
 pub fn cluster_time_us(
     last: Option<(Duration, u64)>,
     wall: Timestamp,
-    seen: Timestamp,
+    last_seen: Timestamp,
     just_started: Option<&dyn Fn() -> bool>,
 ) -> u64 {
     let is_wrong =
         |time: Timestamp| time.is_ahead_of(wall) && just_started.is_some_and(|is_right| is_right());
-    let seen = if is_wrong(seen) { Timestamp(0) } else { seen };
+    let last_seen = if is_wrong(last_seen) { Timestamp(0) } else { last_seen };
     let wall_us = wall.0.saturating_mul(1000);
     let time = match last {
         None => wall_us,
@@ -39,5 +39,5 @@ pub fn cluster_time_us(
             }
         }
     };
-    time.max(seen.0.saturating_mul(1000))
+    time.max(last_seen.0.saturating_mul(1000))
 }

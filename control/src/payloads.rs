@@ -10,12 +10,12 @@ struct CollectionCache(Option<(State, Option<Timestamp>)>);
 
 pub(crate) fn collect_unused(builder: &mut PlanBuilder) {
     let now = builder.now;
-    let (seen, state) = builder.cache_and_state::<CollectionCache>();
+    let (cache, state) = builder.cache_and_state::<CollectionCache>();
     if state.payloads().next().is_none() {
-        seen.0 = None;
+        cache.0 = None;
         return;
     }
-    let cached = seen
+    let cached = cache
         .0
         .as_ref()
         .filter(|(before, next)| before.needs_the_same_payloads(state) && next.is_none_or(|next| now < next));
@@ -23,9 +23,9 @@ pub(crate) fn collect_unused(builder: &mut PlanBuilder) {
         Some((_, next)) => *next,
         None => {
             let unused = state.unused_payloads(now);
-            seen.0 = Some((state.clone(), unused.next));
+            cache.0 = Some((state.clone(), unused.next));
             if !unused.is_empty() {
-                seen.0 = None;
+                cache.0 = None;
                 builder.propose(Change::DropPayloads);
             }
             unused.next

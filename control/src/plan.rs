@@ -125,25 +125,25 @@ impl PlanBuilder {
     pub(crate) fn capture_wakeup(&mut self, work: impl FnOnce(&mut Self)) -> Option<Timestamp> {
         let before = self.plan.wake_at.take();
         work(self);
-        let during = self.plan.wake_at;
+        let captured = self.plan.wake_at;
         before.into_iter().for_each(|wake| self.wake_at(wake));
-        during
+        captured
     }
 
     /// Requests another pass at `until`, and records that `subject` is waiting until then.
-    pub(crate) fn defer_until(&mut self, subject: WaitSubject, until: Timestamp, why: WaitReason) {
+    pub(crate) fn defer_until(&mut self, subject: WaitSubject, until: Timestamp, reason: WaitReason) {
         self.wake_at(until);
-        let hold = RecordedWait { subject, until: Some(until), reason: why };
-        if self.known_waits.insert(hold) {
-            self.waits.push(hold);
+        let wait = RecordedWait { subject, until: Some(until), reason };
+        if self.known_waits.insert(wait) {
+            self.waits.push(wait);
         }
     }
 
     /// Records an object that waits for something other than time.
-    pub(crate) fn record_wait(&mut self, subject: WaitSubject, why: WaitReason) {
-        let hold = RecordedWait { subject, until: None, reason: why };
-        if self.known_waits.insert(hold) {
-            self.waits.push(hold);
+    pub(crate) fn record_wait(&mut self, subject: WaitSubject, reason: WaitReason) {
+        let wait = RecordedWait { subject, until: None, reason };
+        if self.known_waits.insert(wait) {
+            self.waits.push(wait);
         }
     }
 

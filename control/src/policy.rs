@@ -78,12 +78,12 @@ pub fn compute_reachability<'a>(
     network: impl Fn(NetworkId) -> Option<&'a Network>,
 ) -> Reachability {
     let common = from.spec.task.networks.iter().filter(|id| to.spec.task.networks.contains(id));
-    let judged = common
+    let verdicts = common
         .filter_map(|id| network(*id))
         .map(|network| (network.id, evaluate_policy(network, from.workload_name(), to, port, protocol)));
     let published = to.endpoint.ports.iter().filter(|p| p.target == port && p.protocol == protocol);
     Reachability {
-        networks: judged.collect(),
+        networks: verdicts.collect(),
         published_ports: published.map(|p| (p.published, p.mode)).collect(),
     }
 }

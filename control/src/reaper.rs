@@ -18,12 +18,12 @@ pub(crate) fn finalize_abandoned_tasks(builder: &mut PlanBuilder) {
     for task in builder.state().unscheduled_tasks().filter(|task| !task.is_wanted()) {
         endings.push((task.id, Observed::Shutdown, "canceled before it was scheduled"));
     }
-    let gone = |node: &&Arc<Node>| matches!(node.status, NodeStatus::Left | NodeStatus::Down);
-    let nodes: Vec<Arc<Node>> = builder.state().nodes().filter(gone).cloned().collect();
+    let is_gone = |node: &&Arc<Node>| matches!(node.status, NodeStatus::Left | NodeStatus::Down);
+    let nodes: Vec<Arc<Node>> = builder.state().nodes().filter(is_gone).cloned().collect();
     for node in nodes {
-        let ends = |task: &&Arc<Task>| task.is_live() && !builder.state().keeps_slot(task);
-        let tasks: Vec<_> = builder.state().tasks_on(node.id).filter(ends).collect();
-        let why = match node.status {
+        let should_finalize = |task: &&Arc<Task>| task.is_live() && !builder.state().keeps_slot(task);
+        let tasks: Vec<_> = builder.state().tasks_on(node.id).filter(should_finalize).collect();
+        let reason = match node.status {
             NodeStatus::Left => "its node left the cluster",
             _ if tasks.is_empty() => continue,
             _ => match node.status_since.after(ORPHAN_AFTER) {
@@ -34,10 +34,10 @@ pub(crate) fn finalize_abandoned_tasks(builder: &mut PlanBuilder) {
                 }
             },
         };
-        endings.extend(tasks.iter().map(|task| (task.id, Observed::Orphaned, why)));
+        endings.extend(tasks.iter().map(|task| (task.id, Observed::Orphaned, reason)));
     }
-    for (task, observed, why) in endings {
-        builder.propose(Change::EndTask { task, observed, message: why.into() });
+    for (task, observed, reason) in endings {
+        builder.propose(Change::EndTask { task, observed, message: reason.into() });
     }
 }
 
@@ -72,17 +72,20 @@ pub(crate) fn prune_task_history(builder: &mut PlanBuilder, id: ServiceId) {
         let given_up = usize::from(!tasks.iter().any(|task| task.is_wanted() && task.is_live()));
         let keep = tasks.last().map_or(0, |task| history_limit(&task.spec.restart, limit)).max(given_up);
         let keep = keep.max(counted);
-        let ended: Vec<_> = tasks.iter().filter(|task| !task.is_live()).collect();
-        let surplus = ended.len().saturating_sub(keep);
+        let finished_tasks: Vec<_> = tasks.iter().filter(|task| !task.is_live()).collect();
+        let surplus = finished_tasks.len().saturating_sub(keep);
         // Keep the last task that ran, because it records where the data is and so where the next task must run.
-        let follows = tasks.last().is_some_and(|task| task.spec.is_pinned_to_data());
-        let ran = ended.iter().rfind(|task| follows && task.status.running_at.is_some()).map(|task| task.id);
+        let is_pinned = tasks.last().is_some_and(|task| task.spec.is_pinned_to_data());
+        let last_started = finished_tasks
+            .iter()
+            .rfind(|task| is_pinned && task.status.running_at.is_some())
+            .map(|task| task.id);
         // An ordered slot's next task inherits the addresses of the last task that had any.
         let is_ordered = service.as_ref().is_some_and(|service| service.ordering().is_some());
         let allocated =
             tasks.iter().rfind(|task| is_ordered && !task.addresses.is_empty()).map(|task| task.id);
-        let surplus = ended[..surplus].iter().map(|task| task.id);
-        unwanted.extend(surplus.filter(|task| ![ran, allocated].contains(&Some(*task))));
+        let surplus = finished_tasks[..surplus].iter().map(|task| task.id);
+        unwanted.extend(surplus.filter(|task| ![last_started, allocated].contains(&Some(*task))));
     }
     for task in unwanted {
         builder.propose(Change::RemoveTask { task });
@@ -92,9 +95,9 @@ pub(crate) fn prune_task_history(builder: &mut PlanBuilder, id: ServiceId) {
 /// The number of terminated tasks to retain per slot: the cluster's history limit, or more if the restart policy needs
 /// them to count attempts.
 fn history_limit(policy: &RestartPolicy, limit: u32) -> usize {
-    let counted = match policy.max_attempts {
+    let attempts_retained = match policy.max_attempts {
         Some(max) if !policy.window.is_zero() => max.saturating_add(1).min(WINDOW_HISTORY_MAX),
         Some(_) | None => 0,
     };
-    limit.max(counted) as usize
+    limit.max(attempts_retained) as usize
 }

@@ -41,12 +41,12 @@ pub(crate) fn admit(
             let found: Result<Vec<_>, Rejection> =
                 names.iter().map(|name| find_service(state, name)).collect();
             let found = found?;
-            if let Some((service, why)) =
-                found.iter().find_map(|s| blocking_reason(state, s).map(|why| (s, why)))
+            if let Some((service, reason)) =
+                found.iter().find_map(|s| blocking_reason(state, s).map(|reason| (s, reason)))
             {
                 let name = &service.spec.name;
                 return Err(Rejection::FailedPrecondition(format!(
-                    "service {name} cannot be rebalanced: {why}"
+                    "service {name} cannot be rebalanced: {reason}"
                 )));
             }
             found
@@ -64,8 +64,8 @@ pub(crate) fn admit(
         let rebalance = Rebalance { since: now, author: String::new(), left, gentle: false, moving };
         (service.id, Change::SetRebalance { service: service.id, since: None, rebalance: Some(rebalance) })
     };
-    let begun: BTreeMap<ServiceId, Change> = services.iter().map(begin).collect();
-    Ok((begun.into_values().collect(), RequestResult::Done))
+    let changes: BTreeMap<ServiceId, Change> = services.iter().map(begin).collect();
+    Ok((changes.into_values().collect(), RequestResult::Done))
 }
 
 /// The reason why a service's tasks cannot be moved.
@@ -114,15 +114,15 @@ fn select_moves(
         {
             continue;
         }
-        let Some(better) = node_set.find_better_node(state, service, &task) else {
+        let Some(better_node) = node_set.find_better_node(state, service, &task) else {
             settled.insert((task.node, task.spec_version));
             continue;
         };
-        moves.insert(task.id, better.reason);
+        moves.insert(task.id, better_node.reason);
         if moves.len() < width {
-            node_set.move_task(state, &task, better.node);
+            node_set.move_task(state, &task, better_node.node);
         }
-        filled.insert(better.node);
+        filled.insert(better_node.node);
         settled.clear();
     }
     moves
@@ -137,14 +137,14 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
     rebalance_on_node_return(builder);
     let services: Vec<Arc<Service>> =
         builder.state().services().filter(|service| service.rebalance.is_some()).cloned().collect();
-    let (mut moves, mut waits) = (false, false);
-    let (mut quiet, mut idle, mut changes) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut moves, mut is_waiting) = (false, false);
+    let (mut ready, mut idle, mut changes) = (Vec::new(), Vec::new(), Vec::new());
     for service in services {
         let Some(rebalance) = service.rebalance.clone() else { continue };
         if service.update_status.as_ref().is_some_and(|status| status.state.is_paused()) {
             changes.push((service.id, rebalance.since, None));
         } else if is_ready_for_moves(builder, &service, &rebalance) {
-            quiet.push((service, rebalance));
+            ready.push((service, rebalance));
         } else if !rebalance.moving.is_empty() {
             match is_replacement_failing(builder.state(), &service, &rebalance) {
                 true => changes.push((service.id, rebalance.since, None)),
@@ -156,11 +156,11 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
         }
     }
     // Services whose rebalance a user requested come first.
-    quiet.sort_by_key(|(service, rebalance)| (rebalance.gentle, service.id));
+    ready.sort_by_key(|(service, rebalance)| (rebalance.gentle, service.id));
     let mut node_set: Option<NodeSet> = None;
-    for (service, rebalance) in quiet {
+    for (service, rebalance) in ready {
         if moves {
-            waits |= !rebalance.gentle;
+            is_waiting |= !rebalance.gentle;
             continue;
         }
         let width = match service.active_update_config().parallelism {
@@ -184,7 +184,7 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
         changes.push((service.id, rebalance.since, Some(Rebalance { left, moving, ..rebalance })));
     }
     // End all rebalances together, since moving the last service's tasks can make moves worthwhile for the first.
-    if !moves && !waits {
+    if !moves && !is_waiting {
         changes.extend(idle.into_iter().map(|(service, since)| (service, since, None)));
     }
     let changed = changes.iter().map(|(service, ..)| *service).collect();
@@ -198,8 +198,8 @@ pub(crate) fn advance_rebalance(builder: &mut PlanBuilder) -> Vec<ServiceId> {
 /// for both. Returns whether there were any, so that other services may move.
 pub(crate) fn abort_stuck_rebalances(builder: &mut PlanBuilder) -> bool {
     let state = builder.state();
-    let waits = |moving: &TaskId| {
-        let task = state.task(*moving).filter(|task| task.is_live() && task.is_wanted());
+    let waits = |task_id: &TaskId| {
+        let task = state.task(*task_id).filter(|task| task.is_live() && task.is_wanted());
         task.is_some_and(|task| {
             state.tasks_of(task.service).any(|other| {
                 let waits = other.is_live() && other.is_wanted() && other.node.is_none();
@@ -240,12 +240,12 @@ fn is_ready_for_moves(builder: &mut PlanBuilder, service: &Service, rebalance: &
     // An unschedulable task may become schedulable through the rebalance.
     let unsettled =
         |task: &Arc<Task>| task.node.is_some() && (task.observed != Observed::Running || !task.is_wanted());
-    let (mut waits, mut newest) = (false, None);
+    let (mut is_waiting, mut newest) = (false, None);
     for task in live {
-        waits |= unsettled(task);
+        is_waiting |= unsettled(task);
         newest = newest.max(task.status.running_at);
     }
-    if is_updating(service) || waits || rebalance.moving.keys().any(moves) {
+    if is_updating(service) || is_waiting || rebalance.moving.keys().any(moves) {
         return false;
     }
     let due = newest
@@ -264,26 +264,26 @@ fn is_ready_for_moves(builder: &mut PlanBuilder, service: &Service, rebalance: &
 fn rebalance_on_node_return(builder: &mut PlanBuilder) {
     let Some(cluster) = builder.state().cluster().cloned() else { return };
     let Some(since) = cluster.settings.rebalance_since else { return };
-    let back = builder.state().nodes().filter(|node| {
+    let returned = builder.state().nodes().filter(|node| {
         node.status == NodeStatus::Ready
             && node.availability == Availability::Active
             && node.status_since > since
     });
-    let back: BTreeSet<Timestamp> = back.map(|node| node.status_since).collect();
-    let (ready, later): (Vec<Timestamp>, Vec<Timestamp>) =
-        back.into_iter().partition(|at| at.after(NODE_RETURN_DELAY) <= builder.now);
-    if let Some(next) = later.first() {
+    let returned: BTreeSet<Timestamp> = returned.map(|node| node.status_since).collect();
+    let (ready, pending): (Vec<Timestamp>, Vec<Timestamp>) =
+        returned.into_iter().partition(|at| at.after(NODE_RETURN_DELAY) <= builder.now);
+    if let Some(next) = pending.first() {
         builder.wake_at(next.after(NODE_RETURN_DELAY));
     }
-    let Some(seen) = ready.last() else { return };
+    let Some(latest_return) = ready.last() else { return };
     let mut settings = cluster.settings.clone();
-    settings.rebalance_since = Some(*seen);
+    settings.rebalance_since = Some(*latest_return);
     builder.propose(Change::SetSettings { version: cluster.meta.version, settings });
     let mut node_set = NodeSet::new(builder.state(), builder.now, None);
-    let may = |service: &&Arc<Service>| {
+    let can_rebalance = |service: &&Arc<Service>| {
         blocking_reason(builder.state(), service).is_none() && service.rebalance.is_none()
     };
-    for service in builder.state().services().filter(may).cloned().collect::<Vec<_>>() {
+    for service in builder.state().services().filter(can_rebalance).cloned().collect::<Vec<_>>() {
         if select_moves(&mut node_set, builder.state(), &service, 1).is_empty() {
             continue;
         }

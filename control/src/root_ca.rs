@@ -80,8 +80,8 @@ pub fn time_until_renewal(valid: &Range<u64>, share: u64, now: Timestamp) -> Dur
     if valid.start > now {
         return Duration::ZERO;
     }
-    let life = valid.end.saturating_sub(valid.start);
-    let due = valid.start + life / 2 + (life / 10 * 3).saturating_mul(share.min(1000)) / 1000;
+    let lifetime = valid.end.saturating_sub(valid.start);
+    let due = valid.start + lifetime / 2 + (lifetime / 10 * 3).saturating_mul(share.min(1000)) / 1000;
     Duration::from_secs(due.saturating_sub(now))
 }
 
@@ -109,7 +109,7 @@ pub struct RotationProgress {
 pub fn rotation_progress(state: &State) -> Option<RotationProgress> {
     let rotation = state.cluster()?.rotation.as_deref()?;
     let count =
-        |those: &BTreeSet<NodeId>| member_nodes(state).filter(|node| those.contains(&node.id)).count();
+        |node_ids: &BTreeSet<NodeId>| member_nodes(state).filter(|node| node_ids.contains(&node.id)).count();
     Some(RotationProgress {
         digest: rotation.digest.clone(),
         began_at: rotation.began_at,

@@ -51,8 +51,8 @@ pub fn scrape_target(
         let (network, at) = addresses.find(|(id, _)| networks.get(id).is_some_and(is_chosen))?;
         Some(ScrapeTarget { addr: SocketAddr::new(IpAddr::V4(*at), port), network: Some(*network) })
     };
-    let named = service.spec.labels.get(NETWORK_LABEL);
-    on(&|network| named == Some(&network.name))
+    let network_label = service.spec.labels.get(NETWORK_LABEL);
+    on(&|network| network_label == Some(&network.name))
         .or_else(|| on(&|network| matches!(client, Some(IpAddr::V4(at)) if network.subnet.contains(at))))
         .or_else(|| on_node(service, task, node?, port))
         .or_else(|| on(&|_| true))

@@ -81,13 +81,14 @@ pub fn canary_only_warning(service: &Service) -> Option<String> {
 /// Warnings about ports that are bound to an address that no node seems to have.
 fn unknown_address_warnings(state: &State, service: ServiceId) -> Vec<String> {
     let Some(spec) = state.service(service).map(|service| service.desired_spec()) else { return Vec::new() };
-    let has = |node: &Node, address: IpAddr| {
-        node.addr.parse::<SocketAddr>().is_ok_and(|own| own.ip() == address)
+    let has_address = |node: &Node, address: IpAddr| {
+        node.addr.parse::<SocketAddr>().is_ok_and(|node_addr| node_addr.ip() == address)
             || matches!(address, IpAddr::V4(address) if node.description.routes.iter().any(|route| route.contains(address)))
     };
     let addresses: BTreeSet<IpAddr> = spec.endpoint.ports.iter().filter_map(|port| port.host_ip).collect();
-    let unknown =
-        addresses.into_iter().filter(|it| !it.is_loopback() && !state.nodes().any(|node| has(node, *it)));
+    let unknown = addresses
+        .into_iter()
+        .filter(|it| !it.is_loopback() && !state.nodes().any(|node| has_address(node, *it)));
     let name = &spec.name;
     unknown
         .map(|it| {

@@ -53,9 +53,9 @@ impl StopPlan {
     /// The running tasks that can stop now, because no other running task depends on them. If a dependency cycle leaves
     /// no such task, returns all running tasks.
     pub fn stoppable_tasks(&self, running: &BTreeSet<TaskId>) -> BTreeSet<TaskId> {
-        let known = running.iter().filter_map(|task| self.0.get(task));
-        let needed: BTreeSet<&String> = known.flat_map(|settings| &settings.depends_on).collect();
-        let is_free = |task: &TaskId| self.0.get(task).is_none_or(|its| !needed.contains(&its.service));
+        let entries = running.iter().filter_map(|task| self.0.get(task));
+        let needed: BTreeSet<&String> = entries.flat_map(|settings| &settings.depends_on).collect();
+        let is_free = |task: &TaskId| self.0.get(task).is_none_or(|entry| !needed.contains(&entry.service));
         let free: BTreeSet<TaskId> = running.iter().copied().filter(is_free).collect();
         if free.is_empty() { running.clone() } else { free }
     }

@@ -19,21 +19,21 @@ pub(crate) fn closest_word<'a>(word: &str, known: impl IntoIterator<Item = &'a s
         return None;
     }
     let known = known.into_iter().filter(|known| known.len() <= WORD_MAX);
-    let near = known.map(|known| (edit_distance(word, known), known)).min();
-    let near = near.filter(|(edits, _)| *edits <= 1 + word.chars().count() / 3);
-    near.map(|(_, known)| known)
+    let closest = known.map(|known| (edit_distance(word, known), known)).min();
+    let closest = closest.filter(|(edits, _)| *edits <= 1 + word.chars().count() / 3);
+    closest.map(|(_, known)| known)
 }
 
 /// The Levenshtein distance between two words.
-pub fn edit_distance(one: &str, other: &str) -> usize {
+pub fn edit_distance(word: &str, other: &str) -> usize {
     let other: Vec<char> = other.chars().collect();
     let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (above, a) in one.chars().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], above + 1);
-        for (left, b) in other.iter().enumerate() {
+    for (i, a) in word.chars().enumerate() {
+        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
+        for (j, b) in other.iter().enumerate() {
             let changed = diagonal + usize::from(a != *b);
-            diagonal = row[left + 1];
-            row[left + 1] = changed.min(diagonal + 1).min(row[left] + 1);
+            diagonal = row[j + 1];
+            row[j + 1] = changed.min(diagonal + 1).min(row[j] + 1);
         }
     }
     row[other.len()]

@@ -29,8 +29,8 @@ pub(crate) fn check_spec_supported(
         has_level(state, level::SERVICE_ALIASES)?;
         require_on_all_nodes(state, level::SERVICE_ALIASES, "support network aliases")?;
     }
-    let named = &spec.endpoint.named;
-    if !named.is_empty() && before.is_none_or(|before| before.endpoint.named != *named) {
+    let named_endpoints = &spec.endpoint.named;
+    if !named_endpoints.is_empty() && before.is_none_or(|before| before.endpoint.named != *named_endpoints) {
         has_level(state, level::NAMED_ENDPOINTS)?;
         require_on_all_nodes(state, level::NAMED_ENDPOINTS, "support named endpoints")?;
     }
@@ -134,8 +134,8 @@ pub(crate) fn require_on_all_nodes(state: &State, needed: u32, what: &str) -> Re
 /// # Errors
 /// If the daemon would not understand the log.
 pub fn check(state: &State, hostname: &str, description: &Description) -> Result<(), Rejection> {
-    let (its, ours) = (level::reported_by_node(description), state.feature_level());
-    if its >= ours {
+    let (its, cluster_level) = (level::reported_by_node(description), state.feature_level());
+    if its >= cluster_level {
         return Ok(());
     }
     let version = match description.engine_version.as_str() {
@@ -144,7 +144,7 @@ pub fn check(state: &State, hostname: &str, description: &Description) -> Result
     };
     Err(Rejection::FailedPrecondition(format!(
         "{hostname} runs {version}, which supports feature level {its}, but this cluster is at feature \
-         level {ours}: install the managers' version on it"
+         level {cluster_level}: install the managers' version on it"
     )))
 }
 

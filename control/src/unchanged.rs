@@ -62,10 +62,10 @@ impl UnchangedServices {
                 self.services.remove(service);
             }
         }
-        self.services.retain(|service, seen| {
+        self.services.retain(|service, entry| {
             // A removed service is cached again while its tasks stop.
-            let exists = seen.service.is_some() || state.tasks_of(*service).next().is_some();
-            exists && seen.wake_at.is_none_or(|wake_at| wake_at > now)
+            let exists = entry.service.is_some() || state.tasks_of(*service).next().is_some();
+            exists && entry.wake_at.is_none_or(|wake_at| wake_at > now)
         });
         self.now = now;
         self.cluster = state.cluster().cloned();
@@ -76,10 +76,10 @@ impl UnchangedServices {
 
     /// The service's cached wakeup: `None` if it must be reconciled now, `Some(None)` if no wakeup is scheduled.
     pub(crate) fn cached_wakeup(&self, state: &State, service: ServiceId) -> Option<Option<Timestamp>> {
-        let seen = self.services.get(&service)?;
-        let is_same = is_same_arc(seen.service.as_ref(), state.service(service))
-            && seen.tasks.ptr_eq(&state.task_map(service));
-        is_same.then_some(seen.wake_at)
+        let entry = self.services.get(&service)?;
+        let is_same = is_same_arc(entry.service.as_ref(), state.service(service))
+            && entry.tasks.ptr_eq(&state.task_map(service));
+        is_same.then_some(entry.wake_at)
     }
 
     /// Caches a service if a pass has changed nothing about it.

@@ -12,8 +12,8 @@ pub fn global_service_reasons(state: &State, service: ServiceId) -> Option<Strin
     if convergence::total_task_count(state, service) > 0 {
         return None;
     }
-    let refusals = scheduler::eligibility_failures(state, &service.spec.name, &service.spec.task)?;
-    Some(format!("{} has no tasks: {refusals}", service.spec.name))
+    let failures = scheduler::eligibility_failures(state, &service.spec.name, &service.spec.task)?;
+    Some(format!("{} has no tasks: {failures}", service.spec.name))
 }
 
 #[cfg(test)]

@@ -21,8 +21,8 @@ pub fn mounted_uploads(state: &State) -> impl Iterator<Item = (&str, &Upload)> {
 pub fn retained_digests(state: &State) -> BTreeSet<String> {
     let revisions = state.services().flat_map(|service| &service.previous).map(|revision| &revision.spec);
     let releases = state.releases().flat_map(|release| &release.set.services).map(|service| &service.spec);
-    let former = revisions.chain(releases).flat_map(|spec| spec_uploads(&spec.task));
-    former.chain(mounted_uploads(state)).map(|(_, upload)| upload.digest.clone()).collect()
+    let previous = revisions.chain(releases).flat_map(|spec| spec_uploads(&spec.task));
+    previous.chain(mounted_uploads(state)).map(|(_, upload)| upload.digest.clone()).collect()
 }
 
 /// Whether a live task of the node mounts the upload.
@@ -41,8 +41,9 @@ pub(crate) fn newest_upload<'a>(state: &'a State, volume: &str) -> Option<&'a Up
 
 /// The volumes for which a newer upload than the task's exists. The task must not overwrite that newer upload.
 pub(crate) fn superseded_volumes(state: &State, task: &Task) -> BTreeSet<String> {
-    let is_superseded = |(volume, own): &(&str, &Upload)| {
-        !volume.is_empty() && newest_upload(state, volume).is_some_and(|newest| newest.digest != own.digest)
+    let is_superseded = |(volume, upload): &(&str, &Upload)| {
+        !volume.is_empty()
+            && newest_upload(state, volume).is_some_and(|newest| newest.digest != upload.digest)
     };
     spec_uploads(&task.spec).filter(is_superseded).map(|(volume, _)| volume.to_owned()).collect()
 }

@@ -145,7 +145,7 @@ pub fn mount_access(
              `rswarm volume restore {name} latest` uses a backup, and `rswarm volume reset {name}` starts empty"
         )
     };
-    let denied = |why: &str| MountAccess::Denied(format!("volume {name} {why}; {}", recovery()));
+    let denied = |reason: &str| MountAccess::Denied(format!("volume {name} {reason}; {}", recovery()));
     let is_busy = |volume: &AssignedVolume| {
         next_step_for_active(volume, copies).is_some()
             || copies.iter().any(|copy| awaits_removal(volume, copy))

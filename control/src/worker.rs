@@ -217,9 +217,9 @@ enum PendingRequest {
 }
 
 impl Worker {
-    /// Creates a worker on `node`; `found` describes the tasks left by an earlier daemon. After a daemon restart, the
+    /// Creates a worker on `node`; `observations` describes the tasks left by an earlier daemon. After a daemon restart, the
     /// worker adopts running tasks; after a reboot, it reports them as terminated.
-    pub fn new(node: NodeId, found: BTreeMap<TaskId, Observation>) -> Self {
+    pub fn new(node: NodeId, observations: BTreeMap<TaskId, Observation>) -> Self {
         let mut this = Self {
             node,
             generation: 0,
@@ -228,10 +228,10 @@ impl Worker {
             lease: Lease::Unknown,
             shutdown: None,
         };
-        for (task, observation) in found {
-            let mut held = LocalTask::new();
-            held.record_observation(observation, false);
-            this.local_tasks.insert(task, held);
+        for (task, observation) in observations {
+            let mut local_task = LocalTask::new();
+            local_task.record_observation(observation, false);
+            this.local_tasks.insert(task, local_task);
         }
         this
     }
@@ -242,8 +242,10 @@ impl Worker {
         let tasks: BTreeSet<TaskId> =
             assignment.tasks.keys().chain(self.local_tasks.keys()).copied().collect();
         // Do this before starting any task, because a task may have to wait for a task later in the list.
-        for (task, held) in self.local_tasks.iter_mut().filter(|(_, held)| held.slot_spec.is_none()) {
-            held.slot_spec = assignment.tasks.get(task).map(volume_exclusion::SlotSpec::from_task);
+        for (task, local_task) in
+            self.local_tasks.iter_mut().filter(|(_, local_task)| local_task.slot_spec.is_none())
+        {
+            local_task.slot_spec = assignment.tasks.get(task).map(volume_exclusion::SlotSpec::from_task);
         }
         let mut effects = ActionQueue { generation: &mut self.generation, list: Vec::new() };
         for task in tasks {
@@ -256,14 +258,14 @@ impl Worker {
             let before = effects.list.len();
             advance_task(self.node, self.lease, &assignment.tasks, &mut self.local_tasks, task, &mut effects);
             // The managers do not know yet that the task has ended; an earlier report may have been lost.
-            let Some(held) = self.local_tasks.get_mut(&task) else { continue };
-            let is_unreported =
-                assigned.is_some_and(|assigned| !assigned.is_terminal) && held.observed_state.is_terminal();
+            let Some(local_task) = self.local_tasks.get_mut(&task) else { continue };
+            let is_unreported = assigned.is_some_and(|assigned| !assigned.is_terminal)
+                && local_task.observed_state.is_terminal();
             if is_unreported && effects.list.len() == before {
                 if assigned.is_some_and(|assigned| !assigned.is_wanted()) {
-                    held.observed_state = Observed::Shutdown;
+                    local_task.observed_state = Observed::Shutdown;
                 }
-                effects.push(Action::Report(held.build_report(task, self.node)));
+                effects.push(Action::Report(local_task.build_report(task, self.node)));
             }
         }
         effects.list
@@ -273,19 +275,20 @@ impl Worker {
     pub fn handle_observation(&mut self, task: TaskId, observation: Observation) -> Vec<SequencedAction> {
         let mut effects = ActionQueue { generation: &mut self.generation, list: Vec::new() };
         let assigned = self.assigned_tasks.as_ref().map(|tasks| tasks.get(&task));
-        let Some(held) = self.local_tasks.get_mut(&task) else { return Vec::new() };
+        let Some(local_task) = self.local_tasks.get_mut(&task) else { return Vec::new() };
         if observation == Observation::Gone {
             self.local_tasks.remove(&task);
         } else {
             let unwanted = assigned.flatten().is_some_and(|assigned| !assigned.is_wanted());
-            if held.record_observation(observation, unwanted) {
-                effects.push(Action::Report(held.build_report(task, self.node)));
+            if local_task.record_observation(observation, unwanted) {
+                effects.push(Action::Report(local_task.build_report(task, self.node)));
             }
         }
         if let Some(assigned) = &self.assigned_tasks {
             advance_task(self.node, self.lease, assigned, &mut self.local_tasks, task, &mut effects);
         }
-        let has_ended = self.local_tasks.get(&task).is_none_or(|held| held.observed_state.is_terminal());
+        let has_ended =
+            self.local_tasks.get(&task).is_none_or(|local_task| local_task.observed_state.is_terminal());
         if let Some(assigned) = self.assigned_tasks.as_ref().filter(|_| has_ended) {
             volume_exclusion::start_waiting_tasks(
                 self.node,
@@ -329,13 +332,14 @@ impl Worker {
         }
         self.lease = Lease::Lapsed;
         let mut effects = ActionQueue { generation: &mut self.generation, list: Vec::new() };
-        for (task, held) in self.local_tasks.iter_mut().filter(|(_, held)| !held.observed_state.is_terminal())
+        for (task, local_task) in
+            self.local_tasks.iter_mut().filter(|(_, local_task)| !local_task.observed_state.is_terminal())
         {
             let assigned = self.assigned_tasks.as_ref().and_then(|assigned| assigned.get(task));
-            if assigned.is_some_and(|assigned| assigned.spec.is_fenced()) && !held.is_fenced {
-                (held.pending_request, held.is_fenced) = (PendingRequest::Stop, true);
+            if assigned.is_some_and(|assigned| assigned.spec.is_fenced()) && !local_task.is_fenced {
+                (local_task.pending_request, local_task.is_fenced) = (PendingRequest::Stop, true);
                 let (grace, delay) = (grace_period(assigned).min(LEASE_GRACE), Duration::ZERO);
-                held.grace_period = grace;
+                local_task.grace_period = grace;
                 effects.push(Action::Stop { task: *task, grace, delay });
             }
         }
@@ -391,26 +395,27 @@ fn advance_task(
     node: NodeId,
     lease: Lease,
     tasks: &BTreeMap<TaskId, AssignedTask>,
-    held: &mut BTreeMap<TaskId, LocalTask>,
+    local_tasks: &mut BTreeMap<TaskId, LocalTask>,
     id: TaskId,
     effects: &mut ActionQueue<'_>,
 ) {
     let assigned = tasks.get(&id);
-    let wanted = assigned.filter(|task| task.is_wanted());
-    let waits = wanted.is_some_and(|task| volume_exclusion::must_wait_for_writer(task, tasks, held));
-    let Some(this) = held.get_mut(&id) else {
+    let wanted_task = assigned.filter(|task| task.is_wanted());
+    let must_wait =
+        wanted_task.is_some_and(|task| volume_exclusion::must_wait_for_writer(task, tasks, local_tasks));
+    let Some(this) = local_tasks.get_mut(&id) else {
         let Some(assigned) = assigned.filter(|task| !task.is_terminal) else { return };
         let mut new = LocalTask {
             slot_spec: Some(volume_exclusion::SlotSpec::from_task(assigned)),
             ..LocalTask::new()
         };
-        match wanted {
+        match wanted_task {
             Some(task) if !task.was_started => {
                 (new.observed_state, new.pending_request) = (Observed::Preparing, PendingRequest::Prepare);
                 new.applied_config = Some(LiveConfig::from_spec(&task.spec));
                 effects.push(Action::Report(new.build_report(id, node)));
                 effects.push(Action::Prepare(Box::new(task.clone())));
-                held.insert(id, new);
+                local_tasks.insert(id, new);
             }
             Some(_) => {
                 // A task is started only once, even if its container has vanished.
@@ -425,15 +430,15 @@ fn advance_task(
         }
         return;
     };
-    let ended = this.observed_state.is_terminal();
-    match (wanted, assigned) {
+    let is_terminal = this.observed_state.is_terminal();
+    match (wanted_task, assigned) {
         // A new action would cancel the evicted task's pending stop.
         (Some(_), _) if this.is_evicted => {}
         (Some(task), _)
             if this.observed_state == Observed::Ready && this.pending_request == PendingRequest::Nothing =>
         {
             let may_run = !task.spec.is_fenced() || matches!(lease, Lease::Until(_));
-            if task.desired_state == Desired::Running && may_run && !waits {
+            if task.desired_state == Desired::Running && may_run && !must_wait {
                 (this.observed_state, this.pending_request) = (Observed::Starting, PendingRequest::Start);
                 effects.push(Action::Start(id));
                 effects.push(Action::Report(this.build_report(id, node)));
@@ -447,7 +452,7 @@ fn advance_task(
             this.applied_config = Some(LiveConfig::from_spec(&task.spec));
             effects.push(Action::Prepare(Box::new(task.clone())));
         }
-        (Some(task), _) if this.stopping_unhealthy && !ended => {
+        (Some(task), _) if this.stopping_unhealthy && !is_terminal => {
             // Wait, up to a timeout, for the managers to take the task out of load balancing.
             let (pending, delay) = match task.is_unhealthy {
                 true => (PendingRequest::Stop, Duration::ZERO),
@@ -461,23 +466,23 @@ fn advance_task(
         // Skip a fenced task that is being stopped: a new action would cancel the stop.
         (Some(task), _) if this.observed_state == Observed::Running && !this.is_fenced => {
             let config = Some(LiveConfig::from_spec(&task.spec));
-            let others = this.applied_config != config;
-            if others || this.should_retry_update {
-                this.update_failures = if others { 0 } else { this.update_failures };
+            let config_changed = this.applied_config != config;
+            if config_changed || this.should_retry_update {
+                this.update_failures = if config_changed { 0 } else { this.update_failures };
                 (this.applied_config, this.should_retry_update) = (config, false);
                 let delay = update_retry_delay(this.update_failures);
                 effects.push(Action::UpdateInPlace { task: Box::new(task.clone()), delay });
             }
         }
         (Some(_), _) => {}
-        (None, None) if ended => {
+        (None, None) if is_terminal => {
             if this.pending_request != PendingRequest::Remove {
                 this.pending_request = PendingRequest::Remove;
                 effects.push(Action::Remove(id));
             }
         }
         // The task has exited but is still in the task history, so its logs are kept.
-        (None, Some(_)) if ended => {}
+        (None, Some(_)) if is_terminal => {}
         (None, _) => {
             let grace = grace_period(assigned);
             if this.pending_request != PendingRequest::Stop || grace < this.grace_period {
@@ -490,12 +495,12 @@ fn advance_task(
 
 /// Backoff before retrying an in-place update, given the number of consecutive failures. A retry can succeed
 /// because the task's resource usage may have dropped.
-fn update_retry_delay(refusals: u32) -> Duration {
+fn update_retry_delay(failures: u32) -> Duration {
     const BACKOFF_INITIAL: Duration = Duration::from_secs(2);
     const BACKOFF_MAX: Duration = Duration::from_secs(60);
-    match refusals {
+    match failures {
         0 => Duration::ZERO,
-        refusals => BACKOFF_INITIAL.saturating_mul(1 << (refusals - 1).min(5)).min(BACKOFF_MAX),
+        failures => BACKOFF_INITIAL.saturating_mul(1 << (failures - 1).min(5)).min(BACKOFF_MAX),
     }
 }
 

@@ -16,7 +16,7 @@ struct WritableVolume<'a> {
 impl WritableVolume<'_> {
     /// Whether each task has its own volume.
     fn is_per_task_volume(&self) -> bool {
-        [".Task.ID", ".Task.Name"].iter().any(|word| self.name.contains(word))
+        [".Task.ID", ".Task.Name"].iter().any(|placeholder| self.name.contains(placeholder))
     }
 
     /// Whether each slot has its own volume.
@@ -63,8 +63,8 @@ pub(crate) fn persistent_volume(spec: &TaskSpec) -> Option<&str> {
 }
 
 /// Whether two tasks of one slot may write to the same volume if they run on the same node.
-pub(crate) fn may_share_volume(one: &TaskSpec, other: &TaskSpec) -> bool {
-    volumes(one).any(|mine| volumes(other).any(|its| mine.may_be_same_volume(&its)))
+pub(crate) fn may_share_volume(spec: &TaskSpec, other: &TaskSpec) -> bool {
+    volumes(spec).any(|volume| volumes(other).any(|other_volume| volume.may_be_same_volume(&other_volume)))
 }
 
 /// A volume to which all replicas would write, apart from uploaded files.
@@ -79,10 +79,11 @@ pub fn shared_write_warnings(state: &State, service: ServiceId) -> Vec<String> {
     let mut warnings = Vec::new();
     for volume in volumes(&service.spec.task) {
         let name = volume.name;
-        let several = matches!(service.peak_mode(), Mode::Replicated { replicas } if replicas > 1);
+        let has_multiple_replicas =
+            matches!(service.peak_mode(), Mode::Replicated { replicas } if replicas > 1);
         let is_uploaded =
             crate::uploads::spec_uploads(&service.spec.task).any(|(uploaded, _)| uploaded == name);
-        if several
+        if has_multiple_replicas
             && service.spec.task.placement.max_per_node != 1
             && !volume.is_per_slot_volume()
             && !is_uploaded
@@ -97,13 +98,15 @@ pub fn shared_write_warnings(state: &State, service: ServiceId) -> Vec<String> {
         let owner =
             |service: &Service| service.declaration.as_ref().map(|declaration| declaration.owner.clone());
         let is_stranger = |other: &Service| owner(service).is_none() || owner(other) != owner(service);
-        let others = state
+        let other_services = state
             .services()
             .filter(|other| other.id != service.id && is_stranger(other) && has_active_tasks(state, other));
-        for other in others.filter(|other| volumes(&other.spec.task).any(|its| volume.is_same_volume(&its))) {
+        for other in other_services.filter(|other| {
+            volumes(&other.spec.task).any(|other_volume| volume.is_same_volume(&other_volume))
+        }) {
             let by_hand = other.spec.task.containers.iter().any(|container| container.options.standalone);
-            let what = if by_hand { "container" } else { "service" };
-            warnings.push(format!("{what} {} also writes to volume {name}", other.spec.name));
+            let kind = if by_hand { "container" } else { "service" };
+            warnings.push(format!("{kind} {} also writes to volume {name}", other.spec.name));
         }
     }
     if service.spec.update.order == UpdateOrder::StartFirst {

@@ -53,42 +53,45 @@ pub fn check_family(listen: SocketAddr, advertise: SocketAddr) -> Result<()> {
 }
 
 fn interface_addresses() -> Result<Vec<IpAddr>> {
-    let all = nix::ifaddrs::getifaddrs().context("cannot list this machine's addresses")?;
+    let interfaces = nix::ifaddrs::getifaddrs().context("cannot list this machine's addresses")?;
     let ip = |address: nix::sys::socket::SockaddrStorage| {
         let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
         v4.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
     };
-    Ok(all.filter_map(|interface| ip(interface.address?)).collect())
+    Ok(interfaces.filter_map(|interface| ip(interface.address?)).collect())
 }
 
 /// Whether an "ip:port" is an address of this machine itself.
 pub fn is_local(addr: &str) -> bool {
-    let (Ok(addr), Ok(own)) = (addr.parse::<SocketAddr>(), interface_addresses()) else { return false };
-    own.contains(&addr.ip())
+    let (Ok(addr), Ok(local_addrs)) = (addr.parse::<SocketAddr>(), interface_addresses()) else {
+        return false;
+    };
+    local_addrs.contains(&addr.ip())
 }
 
 /// The source address of this machine's route to the managers, or else its only address.
 fn source_address(identity: &Identity) -> Option<SocketAddr> {
     let port = identity.advertise_addr.parse::<SocketAddr>().ok()?.port();
-    let others = identity.managers.iter().filter(|manager| manager.node != identity.node);
-    let towards = |addr: &str| {
+    let other_managers = identity.managers.iter().filter(|manager| manager.node != identity.node);
+    let source_for = |addr: &str| {
         let addr: SocketAddr = addr.parse().ok()?;
         // Nothing is sent: the kernel only chooses the source address.
         let socket = UdpSocket::bind((if addr.is_ipv4() { "0.0.0.0" } else { "::" }, 0)).ok()?;
         socket.connect(addr).ok()?;
         socket.local_addr().ok().map(|local| SocketAddr::new(local.ip(), port))
     };
-    let found = others.filter_map(|manager| towards(&manager.addr)).find(|addr| !addr.ip().is_loopback());
-    let found = found.or_else(|| config::advertise_addr("", port).ok());
-    found.filter(|addr| addr.to_string() != identity.advertise_addr)
+    let source =
+        other_managers.filter_map(|manager| source_for(&manager.addr)).find(|addr| !addr.ip().is_loopback());
+    let source = source.or_else(|| config::advertise_addr("", port).ok());
+    source.filter(|addr| addr.to_string() != identity.advertise_addr)
 }
 
 /// The same identity with another address.
 pub fn with_address(mut identity: Identity, next: SocketAddr) -> Identity {
     let before = std::mem::replace(&mut identity.advertise_addr, next.to_string());
     let ip = |addr: &str| addr.parse::<SocketAddr>().map(|addr| addr.ip());
-    if let (Ok(listens), Ok(was)) = (identity.listen_addr.parse::<SocketAddr>(), ip(&before))
-        && listens.ip() == was
+    if let (Ok(listens), Ok(old_ip)) = (identity.listen_addr.parse::<SocketAddr>(), ip(&before))
+        && listens.ip() == old_ip
     {
         identity.listen_addr = SocketAddr::new(next.ip(), listens.port()).to_string();
     }

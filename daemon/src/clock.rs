@@ -16,8 +16,8 @@ pub fn now() -> Timestamp {
     Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// The cluster time: the wall clock with jumps smoothed out. It is never earlier than `seen`, the latest time that the
-/// cluster has recorded, unless `seen` itself was wrong.
+/// The cluster time: the wall clock with jumps smoothed out. It is never earlier than `last_seen`, the latest time that the
+/// cluster has recorded, unless `last_seen` itself was wrong.
 ///
 /// - If a new leader's clock is behind the old leader's, cluster time continues from the old leader's value at the rate
 ///   of the new clock, so that timers still expire.
@@ -27,10 +27,10 @@ pub fn now() -> Timestamp {
 ///   they reach a time server. Only in this period can it go backward: once the clock is synchronized, and through
 ///   [`Change::SetClockBack`](rswarm_control::Change::SetClockBack), which the leader proposes when it sees that
 ///   cluster time is ahead.
-pub fn cluster_time_after(seen: Timestamp) -> Timestamp {
+pub fn cluster_time_after(last_seen: Timestamp) -> Timestamp {
     let is_synchronized: &dyn Fn() -> bool =
         &|| CAN_BE_SET_BACK.load(Ordering::Relaxed) && wall_clock::is_synchronized();
-    CLOCK.time_after(now(), Instant::now(), seen, (uptime() < BOOT_WINDOW).then_some(is_synchronized))
+    CLOCK.time_after(now(), Instant::now(), last_seen, (uptime() < BOOT_WINDOW).then_some(is_synchronized))
 }
 
 /// Observes a new state, in which cluster time may have been set back.
@@ -93,12 +93,12 @@ impl MonotonicClock {
         &self,
         wall: Timestamp,
         at: Instant,
-        seen: Timestamp,
+        last_seen: Timestamp,
         just_started: Option<&dyn Fn() -> bool>,
     ) -> Timestamp {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let before = last.map(|(then, time_us)| (at.saturating_duration_since(then), time_us));
-        let time = monotonic::cluster_time_us(before, wall, seen, just_started);
+        let time = monotonic::cluster_time_us(before, wall, last_seen, just_started);
         *last = Some((at, time));
         Timestamp(time / 1000)
     }

@@ -224,14 +224,14 @@ fn validate_percent(key: &str, value: Option<u8>) -> Result<Option<u8>> {
 /// Clients of this port have full access, so it always requires client certificates.
 fn docker_port(file: &File) -> Result<Option<DockerPort>> {
     let Some(addr) = file.docker_addr else { return Ok(None) };
-    let given = |key: &str, path: &Option<PathBuf>| {
+    let require_path = |key: &str, path: &Option<PathBuf>| {
         path.clone().with_context(|| format!("docker-addr needs {key}: client certificates are required"))
     };
     Ok(Some(DockerPort {
         addr,
-        ca: given("docker-tls-ca", &file.docker_tls_ca)?,
-        cert: given("docker-tls-cert", &file.docker_tls_cert)?,
-        key: given("docker-tls-key", &file.docker_tls_key)?,
+        ca: require_path("docker-tls-ca", &file.docker_tls_ca)?,
+        cert: require_path("docker-tls-cert", &file.docker_tls_cert)?,
+        key: require_path("docker-tls-key", &file.docker_tls_key)?,
     }))
 }
 
@@ -267,19 +267,19 @@ fn read(path: &Path) -> Result<File> {
     }
 }
 
-/// The address that other nodes use to reach this node. `given` is an IP address, an `ip:port` or an interface name;
+/// The address that other nodes use to reach this node. `configured` is an IP address, an `ip:port` or an interface name;
 /// if it is empty, the machine's only address is used.
-pub fn advertise_addr(given: &str, port: u16) -> Result<SocketAddr> {
-    if let Ok(addr) = given.parse::<SocketAddr>() {
+pub fn advertise_addr(configured: &str, port: u16) -> Result<SocketAddr> {
+    if let Ok(addr) = configured.parse::<SocketAddr>() {
         return require_specific_ip(addr);
     }
-    if let Ok(ip) = given.trim_matches(['[', ']']).parse::<IpAddr>() {
+    if let Ok(ip) = configured.trim_matches(['[', ']']).parse::<IpAddr>() {
         return require_specific_ip(SocketAddr::new(ip, port));
     }
     let addresses = interface_addresses()?;
-    let (name, port) = match given.rsplit_once(':') {
+    let (name, port) = match configured.rsplit_once(':') {
         Some((name, text)) => (name, text.parse().with_context(|| format!("`{text}` is not a port"))?),
-        None => (given, port),
+        None => (configured, port),
     };
     if !name.is_empty() {
         let found = addresses.iter().find(|(interface, _)| interface == name);
@@ -329,20 +329,20 @@ fn format_addresses(addresses: &[(String, IpAddr)]) -> String {
 /// This machine's addresses and their interfaces, IPv4 first. Excludes loopback and link-local addresses, and
 /// interfaces created by rswarm.
 fn interface_addresses() -> Result<Vec<(String, IpAddr)>> {
-    let all = nix::ifaddrs::getifaddrs().context("cannot list this machine's addresses")?;
-    let mut found: Vec<(String, IpAddr)> = all
+    let interfaces = nix::ifaddrs::getifaddrs().context("cannot list this machine's addresses")?;
+    let mut addresses: Vec<(String, IpAddr)> = interfaces
         .filter_map(|interface| {
             let address = interface.address?;
             let ipv4 = address.as_sockaddr_in().map(|at| at.ip()).filter(|ip| !ip.is_link_local());
             let ipv6 = address.as_sockaddr_in6().map(|at| at.ip()).filter(|ip| !ip.is_unicast_link_local());
             let ip = ipv4.map(IpAddr::V4).or(ipv6.map(IpAddr::V6))?;
-            let ours = interface.interface_name.starts_with("rsw");
-            (!ip.is_loopback() && !ours).then_some((interface.interface_name, ip))
+            let is_rswarm_interface = interface.interface_name.starts_with("rsw");
+            (!ip.is_loopback() && !is_rswarm_interface).then_some((interface.interface_name, ip))
         })
         .collect();
-    found.sort_by_key(|(_, ip)| ip.is_ipv6());
-    found.dedup();
-    Ok(found)
+    addresses.sort_by_key(|(_, ip)| ip.is_ipv6());
+    addresses.dedup();
+    Ok(addresses)
 }
 
 /// Whether `value`, which may lack a port, is the same address as `addr`, an `ip:port`.

@@ -267,24 +267,25 @@ fn lock(config: &Config) -> Result<[File; 2]> {
     ])
 }
 
-fn is_same(found: &std::fs::Metadata, file: &File) -> bool {
-    file.metadata().is_ok_and(|opened| (opened.dev(), opened.ino()) == (found.dev(), found.ino()))
+fn is_same(metadata: &std::fs::Metadata, file: &File) -> bool {
+    file.metadata().is_ok_and(|opened| (opened.dev(), opened.ino()) == (metadata.dev(), metadata.ino()))
 }
 
-fn lock_directory(dir: &Path, name: &str, what: &str, flag: &str) -> Result<File> {
-    std::fs::create_dir_all(dir).with_context(|| format!("cannot create the {what} {}", dir.display()))?;
+fn lock_directory(dir: &Path, name: &str, description: &str, flag: &str) -> Result<File> {
+    std::fs::create_dir_all(dir)
+        .with_context(|| format!("cannot create the {description} {}", dir.display()))?;
     let path = dir.join(name);
     loop {
         let mut options = File::options();
         let file = options.write(true).create(true).truncate(false).open(&path);
-        let file = file.with_context(|| format!("cannot write to the {what} {}", dir.display()))?;
+        let file = file.with_context(|| format!("cannot write to the {description} {}", dir.display()))?;
         match file.try_lock() {
             // A daemon that was stopping may have deleted the file after it was opened here.
             Ok(()) if std::fs::metadata(&path).is_ok_and(|now| is_same(&now, &file)) => return Ok(file),
             Ok(()) => {}
             Err(std::fs::TryLockError::WouldBlock) => {
                 anyhow::bail!(
-                    "another daemon uses the {what} {}: start this one with a different {flag}",
+                    "another daemon uses the {description} {}: start this one with a different {flag}",
                     dir.display()
                 )
             }

@@ -66,7 +66,7 @@ pub fn hand_over(run_dir: &Path, sockets: Sockets) -> Result<Option<u32>> {
     }
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     // Queued messages and their descriptors stay alive as long as any process holds the receiving end.
-    let (sender, held) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
+    let (sender, receiver) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
     let sockets: Vec<(String, OwnedFd)> = sockets.into_iter().collect();
     for batch in sockets.chunks(FDS_PER_MESSAGE) {
         let names: Vec<&str> = batch.iter().map(|(name, _)| name.as_str()).collect();
@@ -79,7 +79,7 @@ pub fn hand_over(run_dir: &Path, sockets: Sockets) -> Result<Option<u32>> {
         .with_context(|| format!("cannot listen on {}", socket_path.display()))?;
     let mut holder = Command::new("/proc/self/exe");
     holder.arg0("rswarm").arg(HOLD_COMMAND).arg(&socket_path).current_dir("/").env_clear();
-    holder.stdin(held).stdout(OwnedFd::from(listener)).stderr(Stdio::null());
+    holder.stdin(receiver).stdout(OwnedFd::from(listener)).stderr(Stdio::null());
     holder.spawn().map(|child| Some(child.id())).context("cannot start the socket holder process")
 }
 
@@ -98,15 +98,15 @@ pub fn receive(run_dir: &Path) -> Sockets {
 
 fn receive_sockets(stream: UnixStream) -> io::Result<Sockets> {
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
-    let (_, held) = take(stream.as_fd())?;
-    let held = held.into_iter().next().ok_or(io::ErrorKind::UnexpectedEof)?;
+    let (_, receiver) = take(stream.as_fd())?;
+    let receiver = receiver.into_iter().next().ok_or(io::ErrorKind::UnexpectedEof)?;
     let mut sockets = Sockets::new();
     loop {
-        let (names, some) = take(held.as_fd())?;
-        if some.is_empty() {
+        let (names, descriptors) = take(receiver.as_fd())?;
+        if descriptors.is_empty() {
             return Ok(sockets);
         }
-        sockets.extend(names.split('\n').map(str::to_owned).zip(some));
+        sockets.extend(names.split('\n').map(str::to_owned).zip(descriptors));
     }
 }
 
@@ -154,8 +154,8 @@ pub(crate) fn take(from: BorrowedFd<'_>) -> io::Result<(String, Vec<OwnedFd>)> {
     bytes.truncate(length);
     let mut descriptors = Vec::new();
     for message in control.drain() {
-        if let RecvAncillaryMessage::ScmRights(rights) = message {
-            descriptors.extend(rights);
+        if let RecvAncillaryMessage::ScmRights(fds) = message {
+            descriptors.extend(fds);
         }
     }
     Ok((String::from_utf8(bytes).map_err(io::Error::other)?, descriptors))

@@ -66,10 +66,10 @@ impl BusyTime {
     /// Accounts for a thread going idle. Also returns whether it should release memory now.
     fn pause(self, now: Instant) -> (Self, bool) {
         let busy = self.busy + now.saturating_duration_since(self.resumed_at);
-        let passed = now.saturating_duration_since(self.since);
-        match passed < CHECK_INTERVAL {
+        let elapsed = now.saturating_duration_since(self.since);
+        match elapsed < CHECK_INTERVAL {
             true => (Self { busy, resumed_at: now, ..self }, false),
-            false => (Self::new(now), busy * BUSY_DIVISOR <= passed),
+            false => (Self::new(now), busy * BUSY_DIVISOR <= elapsed),
         }
     }
 }

@@ -63,8 +63,8 @@ pub async fn describe(host_services: &HostServices, underlay: Underlay) -> Descr
 
 /// The machine's huge pages, as resources that tasks can reserve.
 fn huge_pages(sizes: Vec<u64>, count: impl Fn(u64) -> u64) -> GenericResources {
-    let there = sizes.into_iter().map(|size| (kind(size), GenericResource::Count(count(size))));
-    there.filter(|(_, inventory)| !inventory.is_empty()).collect()
+    let resources = sizes.into_iter().map(|size| (kind(size), GenericResource::Count(count(size))));
+    resources.filter(|(_, inventory)| !inventory.is_empty()).collect()
 }
 
 /// For mixed-version tests: caps the feature level that this daemon reports.

@@ -17,18 +17,19 @@ impl CpuTicks {
 
     fn read(text: &str) -> Self {
         let line = text.lines().find_map(|line| line.strip_prefix("cpu ")).unwrap_or_default();
-        let each: Vec<u64> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+        let ticks: Vec<u64> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
         // user, nice, system, idle, iowait, irq, softirq, steal; guest time is included in the first two.
-        let of = |columns: &[usize]| columns.iter().filter_map(|column| each.get(*column)).sum();
-        Self { busy: of(&[0, 1, 2, 5, 6]), total: of(&[0, 1, 2, 3, 4, 5, 6, 7]) }
+        let sum_columns = |columns: &[usize]| columns.iter().filter_map(|column| ticks.get(*column)).sum();
+        Self { busy: sum_columns(&[0, 1, 2, 5, 6]), total: sum_columns(&[0, 1, 2, 3, 4, 5, 6, 7]) }
     }
 
-    /// The mean usage since `then`, in nano-CPUs; the machine has `nano_cpus`.
-    pub fn used_since(self, then: Self, nano_cpus: u64) -> u64 {
-        let (busy, all) = (self.busy.saturating_sub(then.busy), self.total.saturating_sub(then.total));
-        match all {
+    /// The mean usage since `earlier`, in nano-CPUs; the machine has `nano_cpus`.
+    pub fn used_since(self, earlier: Self, nano_cpus: u64) -> u64 {
+        let (busy, total) =
+            (self.busy.saturating_sub(earlier.busy), self.total.saturating_sub(earlier.total));
+        match total {
             0 => 0,
-            all => (u128::from(nano_cpus) * u128::from(busy.min(all)) / u128::from(all)) as u64,
+            total => (u128::from(nano_cpus) * u128::from(busy.min(total)) / u128::from(total)) as u64,
         }
     }
 }

@@ -353,9 +353,9 @@ impl Roles for Member {
 
     fn is_raft_member(&self, node: NodeId) -> bool {
         let text = node.to_string();
-        let seated =
+        let is_member =
             |manager: &Arc<Manager>| manager.cluster().log().status().member_by_node(&text).is_some();
-        self.is_manager(node) || self.manager.load().as_ref().is_some_and(seated)
+        self.is_manager(node) || self.manager.load().as_ref().is_some_and(is_member)
     }
 
     fn cluster_state(&self) -> Option<Arc<rswarm_control::state::State>> {
@@ -387,10 +387,10 @@ impl FindLeader for Member {
     }
 
     fn managers(&self) -> Vec<Channel> {
-        let (own, leader) = (self.node.to_string(), self.agent.leader());
+        let (local_node, leader) = (self.node.to_string(), self.agent.leader());
         let is_leader = |node: &str| leader.as_ref().is_some_and(|leader| leader.node == node);
         let mut managers = self.agent.managers();
-        managers.retain(|manager| manager.node != own);
+        managers.retain(|manager| manager.node != local_node);
         managers.sort_by_key(|manager| !is_leader(&manager.node));
         let channel =
             |manager: &ManagerAddr| self.dialer.channel(&manager.node, &manager.addr, Purpose::Calls).ok();
@@ -450,7 +450,7 @@ impl FindLeader for Member {
             let log = manager.cluster().log().clone();
             let (mut status, mut leadership) = (log.watch(), manager.watch_leadership());
             let election_timeout = log.status().heartbeat_interval * ELECTION_HEARTBEATS;
-            let found = async {
+            let leader_wait = async {
                 loop {
                     status.mark_unchanged();
                     let now = log.status();
@@ -480,7 +480,7 @@ impl FindLeader for Member {
                     }
                 }
             };
-            tokio::time::timeout(election_timeout, found)
+            tokio::time::timeout(election_timeout, leader_wait)
                 .await
                 .unwrap_or_else(|_| Err(no_leader_error(&manager)))
         })
@@ -494,8 +494,8 @@ impl FindLeader for Member {
             loop {
                 status.mark_unchanged();
                 let now = log.status();
-                let another = now.leader.as_ref().is_some_and(|leader| leader.node != node);
-                if another
+                let has_new_leader = now.leader.as_ref().is_some_and(|leader| leader.node != node);
+                if has_new_leader
                     || now
                         .quorum_seen_at
                         .is_some_and(|at| at.elapsed() > now.heartbeat_interval * LEADER_LOST_HEARTBEATS)

@@ -98,11 +98,11 @@ async fn follow_host_servers(servers: watch::Sender<Vec<SocketAddr>>) {
         let now = host_dns_servers();
         servers.send_if_modified(|before| {
             // The file may be empty while it is being rewritten.
-            let differs = !now.is_empty() && now != *before;
-            if differs {
+            let has_changed = !now.is_empty() && now != *before;
+            if has_changed {
                 *before = now;
             }
-            differs
+            has_changed
         });
     }
 }

@@ -131,7 +131,7 @@ impl Supervised {
     /// Runs the component's work to completion. Returns true if it panicked and should restart, after waiting for a
     /// delay that grows with repeated panics.
     pub async fn run_catching_panic(&mut self, work: impl Future<Output = ()>) -> bool {
-        let (name, began) = (self.name, Instant::now());
+        let (name, started_at) = (self.name, Instant::now());
         let is_first = !std::mem::replace(&mut self.has_begun, true);
         let work = async {
             if is_first {
@@ -140,16 +140,16 @@ impl Supervised {
             work.await;
         };
         let mut work = pin!(AssertUnwindSafe(work).catch_unwind());
-        let ended = poll_fn(|cx| {
+        let outcome = poll_fn(|cx| {
             let before = CURRENT_COMPONENT.replace(name);
             let polled = work.as_mut().poll(cx);
             CURRENT_COMPONENT.set(before);
             polled
         });
-        if ended.await.is_ok() || self.stop.is_cancelled() {
+        if outcome.await.is_ok() || self.stop.is_cancelled() {
             return false;
         }
-        let pause = self.next_delay(began.elapsed());
+        let pause = self.next_delay(started_at.elapsed());
         tracing::error!(part = name, ?pause, "a daemon component panicked; restarting it");
         tokio::select! {
             () = self.stop.cancelled() => false,
@@ -157,13 +157,13 @@ impl Supervised {
         }
     }
 
-    fn next_delay(&mut self, ran: Duration) -> Duration {
-        if ran >= BACKOFF_RESET_AFTER {
+    fn next_delay(&mut self, uptime: Duration) -> Duration {
+        if uptime >= BACKOFF_RESET_AFTER {
             self.pause = Duration::ZERO;
         }
-        let pause = self.pause;
-        self.pause = (pause * 2).clamp(RESTART_DELAY.0, RESTART_DELAY.1);
-        pause
+        let delay = self.pause;
+        self.pause = (delay * 2).clamp(RESTART_DELAY.0, RESTART_DELAY.1);
+        delay
     }
 }
 

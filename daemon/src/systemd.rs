@@ -45,14 +45,14 @@ impl SystemdService {
     pub async fn delegate_cgroup(&mut self, config: &mut Config) -> Result<()> {
         let show = ["show", "--property=ControlGroup", "--value", &self.companion_unit];
         let mut cgroup = command_output(Command::new("systemctl").args(show)).await?;
-        let former = format!("system.slice/{}", self.companion_unit);
-        if cgroup.is_empty() && is_populated(&former) {
+        let previous_cgroup = format!("system.slice/{}", self.companion_unit);
+        if cgroup.is_empty() && is_populated(&previous_cgroup) {
             // systemd cannot start a unit in a cgroup that has controllers enabled for its children.
             tracing::warn!(
                 unit = self.companion_unit,
                 "the unit has stopped; its containers stay in its cgroup"
             );
-            cgroup = former;
+            cgroup = previous_cgroup;
         } else if cgroup.is_empty() {
             self.start_companion(config).await?;
             cgroup = command_output(Command::new("systemctl").args(show)).await?;
@@ -147,14 +147,14 @@ pub fn dispatch() -> Option<ExitCode> {
     // Ignore these signals: the unit must survive to stop containers at shutdown. systemd stops it with SIGHUP.
     let _ = [Signal::SIGTERM, Signal::SIGINT].into_iter().collect::<SigSet>().thread_block();
     // A cgroup with processes cannot enable controllers for its children, so this process moves into a leaf first.
-    let entered =
+    let result =
         own_cgroup().as_deref().and_then(holder_cgroup).context("cgroups are not mounted").and_then(|leaf| {
             // Do not enable controllers in the parent cgroups.
-            let plain =
+            let cgroup =
                 Cgroup { layout: CgroupLayout { unified_controls: false, ..leaf.layout }, path: leaf.path };
-            Ok(plain.create().and_then(|()| plain.add_current_process(false))?)
+            Ok(cgroup.create().and_then(|()| cgroup.add_current_process(false))?)
         });
-    if let Err(error) = entered {
+    if let Err(error) = result {
         eprintln!("Error: cannot use the delegated cgroup: {error:#}");
         return Some(ExitCode::FAILURE);
     }

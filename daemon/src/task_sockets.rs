@@ -97,8 +97,8 @@ impl TaskSockets {
 
     /// Closes a container's socket and its connections, if it has any.
     pub fn close(&self, container: &str) {
-        if let Some(ended) = self.sockets().remove(container) {
-            ended.cancel();
+        if let Some(token) = self.sockets().remove(container) {
+            token.cancel();
         }
     }
 

@@ -12,7 +12,7 @@ pub const BATCH_BYTES: usize = 256 << 10;
 const BLOCK_RECORD_BYTES: usize = 24;
 
 pub fn encode(change: Change) -> pb::FileChange {
-    let what = match change {
+    let payload = match change {
         Change::Entry(Entry {
             path,
             mode,
@@ -49,7 +49,7 @@ pub fn encode(change: Change) -> pb::FileChange {
         Change::Hole { offset, length } => What::Hole(Hole { offset, length }),
         Change::Remove(path) => What::Remove(path.into()),
     };
-    pb::FileChange { what: Some(what) }
+    pb::FileChange { what: Some(payload) }
 }
 
 pub fn decode(change: pb::FileChange) -> std::io::Result<Change> {

@@ -110,8 +110,8 @@ async fn open(api: &Api, name: &str, copy: pb::CopyStream) -> Result<TaskStream,
     TaskStream::open(api, &mut client, task, Kind::Copy(copy), false).await
 }
 
-fn path_not_found_error(path: &str, name: &str, why: &str) -> Failure {
-    let message = format!("Could not find the file {path} in container {name}: {why}");
+fn path_not_found_error(path: &str, name: &str, reason: &str) -> Failure {
+    let message = format!("Could not find the file {path} in container {name}: {reason}");
     Failure::new(StatusCode::NOT_FOUND, message)
 }
 
@@ -127,7 +127,7 @@ fn path(call: &Call) -> Result<String, Failure> {
 fn stat_first_entry(path: &str, leading_bytes: &[u8]) -> Option<Json> {
     let mut rest = leading_bytes;
     loop {
-        let (header, behind) = rest.split_at_checked(TAR_BLOCK_SIZE)?;
+        let (header, after_header) = rest.split_at_checked(TAR_BLOCK_SIZE)?;
         let text = |from: usize, to: usize| {
             let field = &header[from..to];
             let end = field.iter().position(|byte| *byte == 0).unwrap_or(field.len());
@@ -138,7 +138,7 @@ fn stat_first_entry(path: &str, leading_bytes: &[u8]) -> Option<Json> {
         // Long names and extended attributes precede the file's own header.
         if matches!(kind, b'x' | b'g' | b'L' | b'K') {
             let size = usize::try_from(size).ok()?.checked_next_multiple_of(TAR_BLOCK_SIZE)?;
-            rest = behind.get(size..)?;
+            rest = after_header.get(size..)?;
             continue;
         }
         let name = path.trim_end_matches("/.").trim_end_matches('/').rsplit('/').next();
@@ -171,9 +171,10 @@ fn go_file_mode(bits: u64, kind: u8) -> u64 {
         b'6' => 1 << 25,
         _ => 0,
     };
-    let special: [(u64, u64); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
-    let special: u64 = special.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, rendered)| rendered).sum();
-    (bits & 0o777) | special | kind
+    let special_bits: [(u64, u64); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
+    let special_bits: u64 =
+        special_bits.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, rendered)| rendered).sum();
+    (bits & 0o777) | special_bits | kind
 }
 
 #[cfg(test)]

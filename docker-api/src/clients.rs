@@ -40,7 +40,9 @@ impl RemoteClients {
     fn state_of(&self, identity: &Identity) -> Result<Arc<SharedState>, Failure> {
         let key = (identity.kind, identity.name.clone(), identity.generation);
         let (mut table, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        table.retain(|known, (state, used)| *known == key || state.is_in_use() || now - *used < IDLE_TIMEOUT);
+        table.retain(|entry_key, (state, used)| {
+            *entry_key == key || state.is_in_use() || now - *used < IDLE_TIMEOUT
+        });
         if table.len() >= IDENTITIES_MAX && !table.contains_key(&key) {
             let idle = table.iter().filter(|(_, (state, _))| !state.is_in_use());
             let oldest = idle.min_by_key(|(_, (_, used))| *used).map(|(key, _)| key.clone());

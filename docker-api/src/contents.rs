@@ -12,16 +12,16 @@ use serde_json::json;
 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["id", "label", "name", "names"])?;
-    let all: Vec<(Content, _)> = api.client().fetch_contents(kind(call).into(), &[], true).await?;
-    let passing = all.iter().filter(|(content, _)| passes_filters(&filters, content));
-    let rendered: Vec<Value> = passing.map(|(of, bytes)| render_content(of, bytes.as_deref())).collect();
+    let contents: Vec<(Content, _)> = api.client().fetch_contents(kind(call).into(), &[], true).await?;
+    let matching = contents.iter().filter(|(content, _)| passes_filters(&filters, content));
+    let rendered: Vec<Value> = matching.map(|(of, bytes)| render_content(of, bytes.as_deref())).collect();
     Ok(Reply::value(&rendered.into()))
 }
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let (kind, name) = (kind(call), call.path[1].clone());
-    let (of, bytes) = find(&mut api.client(), kind, &name).await?;
-    Ok(Reply::value(&render_content(&of, bytes.as_deref())))
+    let (content, bytes) = find(&mut api.client(), kind, &name).await?;
+    Ok(Reply::value(&render_content(&content, bytes.as_deref())))
 }
 
 pub(crate) async fn create(api: &Api, call: &mut Call) -> Result<Reply, Failure> {

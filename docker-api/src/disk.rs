@@ -74,8 +74,10 @@ fn image_usage(images: &[images::Image], containers: &[Json]) -> DiskUsage {
         let mut rendered = image.list_json();
         rendered["Containers"] = json!(count);
         // Before API 1.52, the CLI subtracts the unshared size of each used image from the total.
-        let others = images::layers_bytes(images.iter().filter(|other| !std::ptr::eq(*other, image)));
-        rendered["SharedSize"] = json!(image.size_bytes().saturating_sub(used.total_bytes - others));
+        let other_images_bytes =
+            images::layers_bytes(images.iter().filter(|other| !std::ptr::eq(*other, image)));
+        rendered["SharedSize"] =
+            json!(image.size_bytes().saturating_sub(used.total_bytes - other_images_bytes));
         if count > 0 {
             used.active += 1;
             needed.push(image);

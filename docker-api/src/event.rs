@@ -82,13 +82,13 @@ impl Event {
 
 /// The attributes under Docker's names. For a container, they include the labels that identify its task.
 fn attributes(event: &pb::Event) -> BTreeMap<String, String> {
-    let own = event.attributes.iter().map(|attribute| (attribute.name.clone(), attribute.value.clone()));
-    let mut all: BTreeMap<String, String> = own.collect();
+    let pairs = event.attributes.iter().map(|attribute| (attribute.name.clone(), attribute.value.clone()));
+    let mut attributes: BTreeMap<String, String> = pairs.collect();
     if event.service.is_empty() && event.r#type != "container" {
-        all.insert("name".into(), event.name.clone());
-        return all;
+        attributes.insert("name".into(), event.name.clone());
+        return attributes;
     }
-    all.extend(swarm_labels(&event.node, &event.service, &event.name, &event.id));
-    all.insert("name".into(), format!("{}.{}", event.name, event.id));
-    all
+    attributes.extend(swarm_labels(&event.node, &event.service, &event.name, &event.id));
+    attributes.insert("name".into(), format!("{}.{}", event.name, event.id));
+    attributes
 }

@@ -88,8 +88,9 @@ pub(crate) async fn stream_events(api: &Api, call: &Call) -> Result<Reply, Failu
     let receiver = event_merge::merge(receiver, activity, lines, is_replay);
     if status.role() != pb::Role::Manager && api.own_task.is_none() {
         // A worker sees its own container events without the managers, and sooner.
-        let own = client.containers.watch_containers(pb::WatchContainersRequest { until_ms }).await?;
-        tokio::spawn(forward(listener.clone(), own.into_inner(), sender.clone()));
+        let local_events =
+            client.containers.watch_containers(pb::WatchContainersRequest { until_ms }).await?;
+        tokio::spawn(forward(listener.clone(), local_events.into_inner(), sender.clone()));
         let listener = Subscription { local_since_ms: now_ms(), ..listener };
         let request = pb::EventsRequest { since_ms, until_ms, follow: true };
         tokio::spawn(forward_cluster_events(listener, client, request, sender));
@@ -231,10 +232,10 @@ impl Subscription {
         }
         let (filters, attributes) = (&self.filters, &event.attributes);
         let name = attributes.get("name").map_or("", String::as_str);
-        let is = |wanted: &str| event.id.starts_with(wanted) || name.starts_with(wanted);
-        filters.passes("type", |wanted| wanted == event.kind)
-            && filters.passes("event", |wanted| is_action(&event.action, wanted))
-            && filters.passes("scope", |wanted| wanted == event.scope())
+        let is = |filter: &str| event.id.starts_with(filter) || name.starts_with(filter);
+        filters.passes("type", |filter| filter == event.kind)
+            && filters.passes("event", |filter| is_action(&event.action, filter))
+            && filters.passes("scope", |filter| filter == event.scope())
             && filters.passes("image", |image| {
                 attributes.get("image").map_or(event.kind == "image" && is(image), |is| is.starts_with(image))
             })
@@ -246,8 +247,8 @@ impl Subscription {
 }
 
 /// Whether an event has the wanted action. `health_status` also matches `health_status: healthy`.
-fn is_action(action: &str, wanted: &str) -> bool {
-    action == wanted || action.split_once(':').is_some_and(|(kind, _)| kind == wanted)
+fn is_action(action: &str, filter: &str) -> bool {
+    action == filter || action.split_once(':').is_some_and(|(kind, _)| kind == filter)
 }
 
 #[cfg(test)]

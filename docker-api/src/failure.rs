@@ -30,10 +30,10 @@ impl Failure {
 
 impl From<rswarm_client::Error> for Failure {
     fn from(error: rswarm_client::Error) -> Self {
-        let elsewhere = matches!(error.reason, Some(Reason::NoCluster | Reason::NotManager));
+        let needs_manager = matches!(error.reason, Some(Reason::NoCluster | Reason::NotManager));
         let status = match error.code {
             _ if error.reason == Some(Reason::Locked) => StatusCode::SERVICE_UNAVAILABLE,
-            Code::FailedPrecondition if elsewhere => StatusCode::SERVICE_UNAVAILABLE,
+            Code::FailedPrecondition if needs_manager => StatusCode::SERVICE_UNAVAILABLE,
             Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
             Code::NotFound => StatusCode::NOT_FOUND,
             Code::AlreadyExists => StatusCode::CONFLICT,
@@ -44,10 +44,10 @@ impl From<rswarm_client::Error> for Failure {
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let help = error.help.map(|help| format!("; {help}")).unwrap_or_default();
-        let message = if elsewhere {
+        let message = if needs_manager {
             // Docker clients match on the first sentence of this message.
-            let what = error.message.replacen("this", "This", 1);
-            format!("This node is not a swarm manager. {what}{help}")
+            let capitalized = error.message.replacen("this", "This", 1);
+            format!("This node is not a swarm manager. {capitalized}{help}")
         } else {
             format!("{}{help}", error.message)
         };

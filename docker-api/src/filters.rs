@@ -12,16 +12,16 @@ use std::collections::BTreeMap;
 pub(crate) struct Filters(BTreeMap<String, Vec<String>>);
 
 impl Filters {
-    /// Parses the `filters` query parameter. `known` lists the filters that the endpoint supports.
-    pub(crate) fn read(text: &str, known: &[&str]) -> Result<Self, Failure> {
+    /// Parses the `filters` query parameter. `allowed` lists the filters that the endpoint supports.
+    pub(crate) fn read(text: &str, allowed: &[&str]) -> Result<Self, Failure> {
         if text.is_empty() {
             return Ok(Self::default());
         }
-        let wrong = || Failure::invalid("invalid filter: expected a JSON object of lists".to_owned());
-        let json: BTreeMap<String, Json> = serde_json::from_str(text).map_err(|_| wrong())?;
+        let invalid = || Failure::invalid("invalid filter: expected a JSON object of lists".to_owned());
+        let json: BTreeMap<String, Json> = serde_json::from_str(text).map_err(|_| invalid())?;
         let mut filters = BTreeMap::new();
         for (name, values) in json {
-            if !known.contains(&name.as_str()) {
+            if !allowed.contains(&name.as_str()) {
                 return Err(Failure::invalid(format!("invalid filter '{name}'")));
             }
             let values: Vec<String> = match values {
@@ -29,9 +29,9 @@ impl Filters {
                 Json::Object(values) => values.into_iter().map(|(value, _)| value).collect(),
                 Json::Array(values) => {
                     let text = |value: &Json| value.as_str().map(str::to_owned);
-                    values.iter().map(text).collect::<Option<_>>().ok_or_else(wrong)?
+                    values.iter().map(text).collect::<Option<_>>().ok_or_else(invalid)?
                 }
-                _ => return Err(wrong()),
+                _ => return Err(invalid()),
             };
             filters.insert(name, values);
         }
@@ -47,31 +47,34 @@ impl Filters {
         self.0.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether an object matches a filter: either the filter is unset, or `has` is true for one of its values.
-    pub(crate) fn passes(&self, name: &str, has: impl Fn(&str) -> bool) -> bool {
+    /// Whether an object matches a filter: either the filter is unset, or `is_match` is true for one of its values.
+    pub(crate) fn passes(&self, name: &str, is_match: impl Fn(&str) -> bool) -> bool {
         let values = self.values(name);
-        values.is_empty() || values.iter().any(|value| has(value))
+        values.is_empty() || values.iter().any(|value| is_match(value))
     }
 
     /// Whether the labels match every value of the filter, each of which is `KEY` or `KEY=VALUE`.
     pub(crate) fn labels(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
-        self.values(name).iter().all(|wanted| has_label(labels, wanted))
+        self.values(name).iter().all(|filter| has_label(labels, filter))
     }
 
     /// Whether the object with this name has all labels of the `label` filter. The stack `app` of the namespace `shop`
     /// matches only as `shop/app`: otherwise `docker stack rm app` would remove that stack in every namespace.
     pub(crate) fn object_labels(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
-        self.values("label").iter().all(|wanted| match (wanted.split_once('='), name.split_once('/')) {
-            (Some((STACK_LABEL, stack)), Some((namespace, _))) => labels
-                .get(STACK_LABEL)
-                .is_some_and(|own| stack.split_once('/') == Some((namespace, local_name(own)))),
-            _ => has_label(labels, wanted),
+        self.values("label").iter().all(|filter| match (filter.split_once('='), name.split_once('/')) {
+            (Some((STACK_LABEL, stack)), Some((namespace, _))) => {
+                labels.get(STACK_LABEL).is_some_and(|stack_label| {
+                    stack.split_once('/') == Some((namespace, local_name(stack_label)))
+                })
+            }
+            _ => has_label(labels, filter),
         })
     }
 
     /// Whether an object may be pruned: it has all labels of `label`, and none of `label!`.
     pub(crate) fn selects_for_pruning(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.labels("label", labels) && !self.values("label!").iter().any(|kept| has_label(labels, kept))
+        self.labels("label", labels)
+            && !self.values("label!").iter().any(|excluded| has_label(labels, excluded))
     }
 
     /// Parses the `name` filter for containers, networks and volumes.
@@ -112,10 +115,10 @@ impl Filters {
     }
 }
 
-fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
-    match wanted.split_once('=') {
-        Some((key, value)) => labels.get(key).is_some_and(|has| has == value),
-        None => labels.contains_key(wanted),
+fn has_label(labels: &BTreeMap<String, String>, filter: &str) -> bool {
+    match filter.split_once('=') {
+        Some((key, value)) => labels.get(key).is_some_and(|actual| actual == value),
+        None => labels.contains_key(filter),
     }
 }
 

@@ -57,29 +57,29 @@ pub(crate) struct Permit {
 }
 
 impl Limiter {
-    fn new(own: usize, common: Option<&'static Semaphore>) -> Self {
-        Self { socket_permits: Arc::new(Semaphore::new(own)), shared_permits: common }
+    fn new(socket_max: usize, common: Option<&'static Semaphore>) -> Self {
+        Self { socket_permits: Arc::new(Semaphore::new(socket_max)), shared_permits: common }
     }
 
     /// Waits for a permit. This always succeeds eventually, because the semaphores are never closed.
     pub(crate) async fn take(&self) -> Option<Permit> {
         // Take the per-socket permit first, so that a container never queues for more shared permits than its limit.
-        let own = self.socket_permits.clone().acquire_owned().await.ok()?;
+        let socket_permit = self.socket_permits.clone().acquire_owned().await.ok()?;
         let common = match self.shared_permits {
             Some(common) => Some(common.acquire().await.ok()?),
             None => None,
         };
-        Some(Permit { _own: own, _common: common })
+        Some(Permit { _own: socket_permit, _common: common })
     }
 
     /// Acquires a permit if one is available.
     pub(crate) fn try_acquire(&self) -> Option<Permit> {
-        let own = self.socket_permits.clone().try_acquire_owned().ok()?;
+        let socket_permit = self.socket_permits.clone().try_acquire_owned().ok()?;
         let common = match self.shared_permits {
             Some(common) => Some(common.try_acquire().ok()?),
             None => None,
         };
-        Some(Permit { _own: own, _common: common })
+        Some(Permit { _own: socket_permit, _common: common })
     }
 }
 

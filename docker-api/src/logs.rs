@@ -114,14 +114,15 @@ impl LogStream {
         if !is_wanted {
             return None;
         }
-        let of = (next.task_id, next.stderr);
-        let (_, text) = self.partial_lines.entry(of.clone()).or_insert_with(|| (next.at_ns, Vec::new()));
+        let stream_key = (next.task_id, next.stderr);
+        let (_, text) =
+            self.partial_lines.entry(stream_key.clone()).or_insert_with(|| (next.at_ns, Vec::new()));
         text.extend_from_slice(&next.line);
         if next.partial && text.len() < LINE_BYTES_MAX {
             return None;
         }
-        let (at_ns, text) = self.partial_lines.remove(&of)?;
-        Some(self.format_line(&of.0, of.1, at_ns, &text).await)
+        let (at_ns, text) = self.partial_lines.remove(&stream_key)?;
+        Some(self.format_line(&stream_key.0, stream_key.1, at_ns, &text).await)
     }
 
     async fn format_line(&mut self, task: &str, is_stderr: bool, at_ns: u64, text: &[u8]) -> Bytes {
@@ -152,8 +153,8 @@ impl LogDetails {
         }
         let request = pb::ListTasksRequest { tasks: vec![task.to_owned()], ..Default::default() };
         // A task's last lines may arrive after it has been removed.
-        let found = self.client.tasks(request).await.map(|response| response.tasks).unwrap_or_default();
-        let pb::Task { node, service, .. } = found.into_iter().next().unwrap_or_default();
+        let tasks = self.client.tasks(request).await.map(|response| response.tasks).unwrap_or_default();
+        let pb::Task { node, service, .. } = tasks.into_iter().next().unwrap_or_default();
         let details = format!(
             "com.docker.swarm.node.id={node},com.docker.swarm.service.id={service},com.docker.swarm.task.id={task}{}{} ",
             if self.attributes.is_empty() { "" } else { "," },

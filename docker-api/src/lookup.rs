@@ -3,20 +3,20 @@
 use crate::Failure;
 use http::StatusCode;
 
-/// Finds the object that `text` names. `of` returns an object's IDs and names. A full ID takes precedence over a name,
+/// Finds the object that `text` names. `keys_of` returns an object's IDs and names. A full ID takes precedence over a name,
 /// and a name over an ID prefix.
 pub(crate) fn find<'a, T>(
     kind: &str,
     text: &str,
-    all: &'a [T],
-    of: impl Fn(&T) -> (Vec<String>, Vec<String>),
+    objects: &'a [T],
+    keys_of: impl Fn(&T) -> (Vec<String>, Vec<String>),
 ) -> Result<&'a T, Failure> {
     let missing = || Failure::new(StatusCode::NOT_FOUND, format!("No such {kind}: {text}"));
     if text.is_empty() {
         return Err(missing());
     }
     let rank = |object: &T| {
-        let (ids, names) = of(object);
+        let (ids, names) = keys_of(object);
         let found = [
             ids.iter().any(|id| id == text),
             names.iter().any(|name| name == text),
@@ -24,7 +24,8 @@ pub(crate) fn find<'a, T>(
         ];
         found.iter().position(|found| *found)
     };
-    let ranked: Vec<(usize, &T)> = all.iter().filter_map(|object| Some((rank(object)?, object))).collect();
+    let ranked: Vec<(usize, &T)> =
+        objects.iter().filter_map(|object| Some((rank(object)?, object))).collect();
     let best = ranked.iter().map(|(rank, _)| *rank).min().ok_or_else(missing)?;
     let found: Vec<&T> =
         ranked.into_iter().filter(|(rank, _)| *rank == best).map(|(_, object)| object).collect();

@@ -31,19 +31,19 @@ pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Network, Fai
 }
 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
-    let known = ["dangling", "driver", "id", "label", "name", "scope", "type"];
-    let filters = Filters::read(call.query("filters"), &known)?;
+    let allowed_filters = ["dangling", "driver", "id", "label", "name", "scope", "type"];
+    let filters = Filters::read(call.query("filters"), &allowed_filters)?;
     let mut client = api.client();
     let networks = lists::networks(&mut client).await?;
     let (names, dangling) = (filters.names()?, filters.parse_bool("dangling")?);
     filters.check("type", &["builtin", "custom"])?;
     let used = if dangling.is_some() { networks_in_use(&mut client).await? } else { BTreeSet::new() };
-    let passing = networks.values().filter(|network| {
+    let matching = networks.values().filter(|network| {
         passes_filters(&filters, network)
             && names.matches(&network.name)
             && dangling.is_none_or(|dangling| dangling != used.contains(&network.id))
     });
-    Ok(Reply::value(&passing.map(render).collect::<Vec<_>>().into()))
+    Ok(Reply::value(&matching.map(render).collect::<Vec<_>>().into()))
 }
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
@@ -153,7 +153,7 @@ fn passes_filters(filters: &Filters, network: &Network) -> bool {
     filters.passes("id", |id| network.id.to_string().contains(id))
         && filters.passes("driver", |driver| driver == "overlay")
         && filters.passes("scope", |scope| scope == "swarm")
-        && filters.passes("type", |wanted| wanted == kind)
+        && filters.passes("type", |filter| filter == kind)
         && filters.object_labels(&network.name, &network.labels)
 }
 

@@ -26,9 +26,9 @@ impl Nodes {
     async fn fetch(api: &Api) -> Result<Self, Failure> {
         let mut client = api.client();
         let root = client.control.get_cluster(pb::GetClusterRequest {}).await?.into_inner().ca_cert_pem;
-        let mut rest = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
-        let all = decode_all(std::mem::take(&mut rest.nodes))?;
-        Ok(Self { all, managers: rest, root })
+        let mut response = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
+        let all = decode_all(std::mem::take(&mut response.nodes))?;
+        Ok(Self { all, managers: response, root })
     }
 
     fn find(&self, text: &str) -> Result<&Node, Failure> {
@@ -55,8 +55,8 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
     filters.check("role", &["manager", "worker"])?;
     filters.check("membership", &["accepted", "pending"])?;
     let nodes = Nodes::fetch(api).await?;
-    let passing = nodes.all.iter().filter(|node| passes_filters(node, &filters));
-    Ok(Reply::value(&Value::List(passing.map(|node| nodes.render(node)).collect())))
+    let matching = nodes.all.iter().filter(|node| passes_filters(node, &filters));
+    Ok(Reply::value(&Value::List(matching.map(|node| nodes.render(node)).collect())))
 }
 
 pub(crate) async fn inspect(api: &Api, name: &str) -> Result<Reply, Failure> {
@@ -102,10 +102,10 @@ fn update_request(node: &Node, version: u64, spec: &Json) -> Result<pb::UpdateNo
     let labels: Option<BTreeMap<String, String>> =
         serde_json::from_value(get_ignoring_case(spec, "Labels").clone()).map_err(invalid)?;
     let labels = labels.unwrap_or_default();
-    let had: BTreeSet<String> = node.taints.iter().map(ToString::to_string).collect();
+    let old_taints: BTreeSet<String> = node.taints.iter().map(ToString::to_string).collect();
     let taints: Option<BTreeSet<String>> =
         serde_json::from_value(get_ignoring_case(spec, "Taints").clone()).map_err(invalid)?;
-    let taints = taints.unwrap_or_else(|| had.clone());
+    let taints = taints.unwrap_or_else(|| old_taints.clone());
     Ok(pb::UpdateNodeRequest {
         node: node.id.to_string(),
         version,
@@ -113,8 +113,8 @@ fn update_request(node: &Node, version: u64, spec: &Json) -> Result<pb::UpdateNo
         role: Some(role.into()),
         labels_rm: node.labels.keys().filter(|key| !labels.contains_key(*key)).cloned().collect(),
         labels_add: labels.into_iter().filter(|(key, value)| node.labels.get(key) != Some(value)).collect(),
-        taints_rm: had.difference(&taints).cloned().collect(),
-        taints_add: taints.difference(&had).cloned().collect(),
+        taints_rm: old_taints.difference(&taints).cloned().collect(),
+        taints_add: taints.difference(&old_taints).cloned().collect(),
     })
 }
 
@@ -149,8 +149,8 @@ pub(crate) mod tests {
 
     #[test]
     fn a_node_is_rendered_in_docker_format() {
-        let rest = pb::ListNodesResponse { leader_id: node().id.to_string(), ..Default::default() };
-        let nodes = Nodes { all: vec![node()], managers: rest, root: "PEM".into() };
+        let response = pb::ListNodesResponse { leader_id: node().id.to_string(), ..Default::default() };
+        let nodes = Nodes { all: vec![node()], managers: response, root: "PEM".into() };
         let json: Json = serde_json::from_str(&nodes.render(&nodes.all[0]).to_json()).expect("it is JSON");
         assert_eq!(json["Version"]["Index"], 7);
         assert_eq!(json["Spec"]["Role"], "manager");
@@ -180,17 +180,19 @@ pub(crate) mod tests {
         let passes = |filters: &str| {
             passes_filters(&node(), &Filters::read(filters, &FILTERS).expect("these are filters"))
         };
-        for yes in [
+        for matching in [
             "",
             r#"{"name":["n"]}"#,
             r#"{"role":{"manager":true}}"#,
             r#"{"label":["disk=ssd"],"node.label":["zone"]}"#,
             r#"{"membership":["accepted"]}"#,
         ] {
-            assert!(passes(yes), "{yes}");
+            assert!(passes(matching), "{matching}");
         }
-        for no in [r#"{"role":["worker"]}"#, r#"{"label":["zone"]}"#, r#"{"membership":["pending"]}"#] {
-            assert!(!passes(no), "{no}");
+        for non_matching in
+            [r#"{"role":["worker"]}"#, r#"{"label":["zone"]}"#, r#"{"membership":["pending"]}"#]
+        {
+            assert!(!passes(non_matching), "{non_matching}");
         }
     }
 }

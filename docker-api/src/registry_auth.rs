@@ -29,14 +29,14 @@ pub(crate) fn read_all(headers: &HeaderMap) -> Result<BTreeMap<String, Bytes>, F
 }
 
 fn decode(headers: &HeaderMap, name: &str) -> Result<Json, Failure> {
-    let wrong = || Failure::invalid(format!("the {name} header is not Base64-encoded JSON"));
+    let invalid = || Failure::invalid(format!("the {name} header is not Base64-encoded JSON"));
     let Some(header) = headers.get(name).filter(|header| !header.is_empty()) else {
         return Ok(Json::Null);
     };
     // Clients use both Base64 alphabets, with or without padding.
-    let text = header.to_str().map_err(|_| wrong())?.replace('+', "-").replace('/', "_");
-    let bytes = BASE64_URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|_| wrong())?;
-    serde_json::from_slice(&bytes).map_err(|_| wrong())
+    let text = header.to_str().map_err(|_| invalid())?.replace('+', "-").replace('/', "_");
+    let bytes = BASE64_URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|_| invalid())?;
+    serde_json::from_slice(&bytes).map_err(|_| invalid())
 }
 
 fn convert(json: &Json) -> Option<Json> {

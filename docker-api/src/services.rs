@@ -32,9 +32,9 @@ pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
         return Ok(Reply::list(render_from_view(&view, &filters, with_status).into_iter()));
     }
     let networks = lists::networks(&mut client).await?;
-    let all = services.into_iter().zip(statuses);
-    let all = all.map(|(service, status)| (service, with_status.then_some(status)));
-    Ok(Reply::list(render_from_response(all, &filters, &networks)?.into_iter()))
+    let entries = services.into_iter().zip(statuses);
+    let entries = entries.map(|(service, status)| (service, with_status.then_some(status)));
+    Ok(Reply::list(render_from_response(entries, &filters, &networks)?.into_iter()))
 }
 
 /// Renders the matching services from the caller's view, with their statuses if requested.

@@ -35,7 +35,7 @@ impl Drop for SocketFile {
 
 /// The device and inode numbers of a file.
 fn file_identity(path: &Path) -> Option<(u64, u64)> {
-    std::fs::symlink_metadata(path).ok().map(|found| (found.dev(), found.ino()))
+    std::fs::symlink_metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
 /// Serves the API to a container until the future is dropped. `connect` connects to the daemon, which derives the

@@ -127,18 +127,18 @@ async fn check_not_member(client: &mut Client) -> Result<(), Failure> {
 
 pub(crate) async fn update(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let version = versions::read(call)?;
-    let mut wanted = call.read_json().await?;
+    let mut desired = call.read_json().await?;
     let mut client = api.client();
     let cluster = client.control.get_cluster(pb::GetClusterRequest {}).await?.into_inner();
     if version != cluster.version {
         return Err(versions::out_of_sequence("the swarm"));
     }
     // Docker cannot change address pools, so its spec has no keys for them. Accept the key names of `/swarm/init`.
-    let address_pools = address_pools(&wanted)?;
-    if let Some(spec) = wanted.as_object_mut() {
+    let address_pools = address_pools(&desired)?;
+    if let Some(spec) = desired.as_object_mut() {
         spec.retain(|key, _| !["defaultaddrpool", "subnetsize"].contains(&key.to_lowercase().as_str()));
     }
-    let mut changes = Changes::between(&spec(&cluster), &wanted)?;
+    let mut changes = Changes::between(&spec(&cluster), &desired)?;
     if call.query_flag("rotateManagerUnlockKey") {
         changes.autolock.get_or_insert(AutolockAction::Rotate);
     }
@@ -187,13 +187,13 @@ struct Changes {
 
 impl Changes {
     /// The changes from one spec to another. Clients send the whole spec back, so only values that differ are changes.
-    fn between(now: &Json, wanted: &Json) -> Result<Self, Failure> {
+    fn between(now: &Json, desired: &Json) -> Result<Self, Failure> {
         const LIMIT: &str = "Orchestration.TaskHistoryRetentionLimit";
         const ROTATE: &str = "CAConfig.ForceRotate";
         const AUTOLOCK: &str = "EncryptionConfig.AutoLockManagers";
-        let mut others = Vec::new();
-        collect_changed_paths("", now, wanted, &mut others);
-        if let Some(path) = others
+        let mut changed_paths = Vec::new();
+        collect_changed_paths("", now, desired, &mut changed_paths);
+        if let Some(path) = changed_paths
             .iter()
             .find(|path| ![LIMIT, ROTATE, AUTOLOCK].iter().any(|it| it.eq_ignore_ascii_case(path)))
         {
@@ -202,7 +202,7 @@ impl Changes {
         let limit = |spec: &Json| {
             get_ignoring_case(get_ignoring_case(spec, "Orchestration"), "TaskHistoryRetentionLimit").clone()
         };
-        let task_history_limit = match limit(wanted) {
+        let task_history_limit = match limit(desired) {
             Json::Null => None,
             same if same == limit(now) => None,
             other => {
@@ -213,7 +213,7 @@ impl Changes {
         let locks = |spec: &Json| {
             get_ignoring_case(get_ignoring_case(spec, "EncryptionConfig"), "AutoLockManagers").clone()
         };
-        let autolock = match (locks(now) == true, locks(wanted)) {
+        let autolock = match (locks(now) == true, locks(desired)) {
             (false, Json::Bool(true)) => Some(AutolockAction::Enable),
             (true, Json::Bool(false)) => Some(AutolockAction::Disable),
             (_, Json::Null | Json::Bool(_)) => None,
@@ -222,7 +222,7 @@ impl Changes {
         Ok(Self {
             autolock,
             task_history_limit,
-            rotate_root: others.iter().any(|path| path.eq_ignore_ascii_case(ROTATE)),
+            rotate_root: changed_paths.iter().any(|path| path.eq_ignore_ascii_case(ROTATE)),
         })
     }
 
@@ -244,13 +244,13 @@ impl Changes {
     }
 }
 
-/// Collects the paths of all non-empty values in `wanted` that differ from `now`.
-fn collect_changed_paths(path: &str, now: &Json, wanted: &Json, found: &mut Vec<String>) {
-    let is_empty = match wanted {
+/// Collects the paths of all non-empty values in `desired` that differ from `now`.
+fn collect_changed_paths(path: &str, now: &Json, desired: &Json, changed_paths: &mut Vec<String>) {
+    let is_empty = match desired {
         Json::Object(fields) => {
             for (name, value) in fields {
                 let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-                collect_changed_paths(&path, get_ignoring_case(now, name), value, found);
+                collect_changed_paths(&path, get_ignoring_case(now, name), value, changed_paths);
             }
             return;
         }
@@ -260,8 +260,8 @@ fn collect_changed_paths(path: &str, now: &Json, wanted: &Json, found: &mut Vec<
         Json::String(text) => text.is_empty(),
         Json::Array(values) => values.is_empty(),
     };
-    if !is_empty && wanted != now {
-        found.push(path.to_owned());
+    if !is_empty && desired != now {
+        changed_paths.push(path.to_owned());
     }
 }
 
@@ -270,9 +270,9 @@ fn reject_unsupported(body: &Json) -> Result<(), Failure> {
     // Container traffic is sent from the advertised address; the port is Docker's default.
     let default = json!({ "DataPathAddr": get_ignoring_case(body, "AdvertiseAddr"), "DataPathPort": 4789 });
     for key in ["DataPathAddr", "DataPathPort"] {
-        let mut found = Vec::new();
-        collect_changed_paths(key, &default[key], get_ignoring_case(body, key), &mut found);
-        if let Some(path) = found.first() {
+        let mut paths = Vec::new();
+        collect_changed_paths(key, &default[key], get_ignoring_case(body, key), &mut paths);
+        if let Some(path) = paths.first() {
             return Err(unsupported_error(path));
         }
     }
@@ -292,8 +292,8 @@ fn address_pools(body: &Json) -> Result<Option<pb::AddressPools>, Failure> {
         .then_some(pb::AddressPools { pools, prefix }))
 }
 
-fn unsupported_error(what: &str) -> Failure {
-    Failure::unsupported(format!("setting {what} is not supported by rswarm"))
+fn unsupported_error(field: &str) -> Failure {
+    Failure::unsupported(format!("setting {field} is not supported by rswarm"))
 }
 
 fn string_field(body: &Json, key: &str) -> String {

@@ -73,11 +73,11 @@ pub(crate) async fn info(api: &Api) -> Result<Reply, Failure> {
     let mut client = api.client();
     let status = client.brief_status().await?;
     let containers = Containers::fetch(&mut client).await?.all;
-    let count = |state: State| containers.iter().filter(|one| one.state.state() == state).count();
+    let count = |state: State| containers.iter().filter(|container| container.state.state() == state).count();
     let images = client.local.list_images(pb::ListImagesRequest {}).await?.into_inner().images;
     let node = status.nodes.iter().find(|node| node.id == status.node_id);
-    let described = node.and_then(|node| node.description.clone()).unwrap_or_default();
-    let capacity = described.capacity.unwrap_or_default();
+    let description = node.and_then(|node| node.description.clone()).unwrap_or_default();
+    let capacity = description.capacity.unwrap_or_default();
     let mut rendered = json!({
         "ID": status.node_id,
         "Name": status.hostname,
@@ -108,12 +108,12 @@ pub(crate) async fn info(api: &Api) -> Result<Reply, Failure> {
         "NCPU": if node.is_some() { capacity.nano_cpus / 1_000_000_000 } else { machine::cpu_count() },
         "MemTotal": if node.is_some() { capacity.memory_bytes } else { machine::memory_bytes() },
         "DockerRootDir": status.state_dir,
-        "Labels": described.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>(),
+        "Labels": description.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>(),
         "Debug": false,
         "ExperimentalBuild": false,
         "LiveRestoreEnabled": true,
         "SecurityOptions": ["name=seccomp,profile=builtin"],
-        "Warnings": described.warnings,
+        "Warnings": description.warnings,
     });
     for (feature, controller) in KERNEL_FEATURES {
         rendered[feature] = json!(!status.missing_controllers.iter().any(|missing| missing == controller));

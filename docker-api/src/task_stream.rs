@@ -35,8 +35,8 @@ pub(crate) struct TaskStream {
     _permit: Permit,
 }
 
-pub(crate) fn input(what: Input) -> pb::EnterInput {
-    pb::EnterInput { what: Some(what) }
+pub(crate) fn input(payload: Input) -> pb::EnterInput {
+    pb::EnterInput { what: Some(payload) }
 }
 
 impl TaskStream {
@@ -97,27 +97,27 @@ impl TaskStream {
         self.start_error.as_ref()
     }
 
-    /// Connects the client to the process. `ended` receives the exit code before the client sees EOF.
+    /// Connects the client to the process. `on_exit` receives the exit code before the client sees EOF.
     pub(crate) fn connect(
         self,
         call: &mut Call,
-        ended: impl FnOnce(Option<i32>) + Send + 'static,
+        on_exit: impl FnOnce(Option<i32>) + Send + 'static,
     ) -> Result<Reply, Failure> {
         let kind = streams::kind(self.tty, call.version);
         if !call.headers.contains_key(UPGRADE) {
-            return Ok(self.stream_output(kind, ended));
+            return Ok(self.stream_output(kind, on_exit));
         }
         let upgrade = call.upgrade().ok_or_else(|| Failure::invalid("this connection cannot be upgraded"))?;
         let is_docker_cli = hijack::is_docker_cli(&call.headers);
         tokio::spawn(async move {
             match upgrade.await {
                 Ok(connection) if !is_docker_cli => {
-                    self.relay(hijack::after_headers(connection).await, false, ended).await
+                    self.relay(hijack::after_headers(connection).await, false, on_exit).await
                 }
-                Ok(connection) => self.relay(TokioIo::new(connection), true, ended).await,
+                Ok(connection) => self.relay(TokioIo::new(connection), true, on_exit).await,
                 Err(error) => {
                     tracing::debug!(%error, "client disconnected before the connection was upgraded");
-                    ended(None);
+                    on_exit(None);
                 }
             }
         });
@@ -128,16 +128,16 @@ impl TaskStream {
     }
 
     /// Streams the output as an ordinary response, for clients that send no input.
-    fn stream_output(self, kind: &'static str, ended: impl FnOnce(Option<i32>) + Send + 'static) -> Reply {
-        let (near, mut far) = tokio::io::duplex(READ_BUFFER_BYTES);
+    fn stream_output(self, kind: &'static str, on_exit: impl FnOnce(Option<i32>) + Send + 'static) -> Reply {
+        let (local_end, mut remote_end) = tokio::io::duplex(READ_BUFFER_BYTES);
         let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(CHANNEL_CAPACITY);
-        tokio::spawn(self.relay(near, false, ended));
+        tokio::spawn(self.relay(local_end, false, on_exit));
         tokio::spawn(async move {
             let mut buffer = vec![0; READ_BUFFER_BYTES];
             loop {
                 let read = tokio::select! {
                     () = sender.closed() => return,
-                    read = far.read(&mut buffer) => read,
+                    read = remote_end.read(&mut buffer) => read,
                 };
                 let Ok(count @ 1..) = read else { return };
                 if sender.send(Ok(Bytes::copy_from_slice(&buffer[..count]))).await.is_err() {
@@ -153,7 +153,7 @@ impl TaskStream {
         mut self,
         connection: impl AsyncRead + AsyncWrite,
         reads_to_end: bool,
-        ended: impl FnOnce(Option<i32>),
+        on_exit: impl FnOnce(Option<i32>),
     ) {
         let (mut reader, mut writer) = tokio::io::split(connection);
         let code = match self.start_error.take() {
@@ -167,7 +167,7 @@ impl TaskStream {
         };
         // A cut connection ends the input, after which the process may succeed with only part of it.
         let is_cut = reads_to_end && is_disconnected(&mut writer).await;
-        ended(code.filter(|_| !is_cut));
+        on_exit(code.filter(|_| !is_cut));
         let _ = writer.shutdown().await;
     }
 

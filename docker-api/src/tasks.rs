@@ -43,8 +43,8 @@ const STATES: [&str; 15] = [
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &FILTERS)?;
     filters.check("desired-state", &STATES)?;
-    let found = TaskListing::fetch(api, &filters).await?;
-    Ok(Reply::list(found.render(filters)))
+    let listing = TaskListing::fetch(api, &filters).await?;
+    Ok(Reply::list(listing.render(filters)))
 }
 
 /// The tasks that match the client's service and node filters, with the objects needed to render them and to apply the
@@ -120,20 +120,20 @@ impl TaskListing {
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let name = call.path[1].clone();
     let mut client = api.client();
-    let found = find(&mut client, &name).await?;
-    let owner = match client.services(&[found.service.to_string()]).await {
+    let task = find(&mut client, &name).await?;
+    let owner = match client.services(&[task.service.to_string()]).await {
         // A task may outlive its service.
         Err(error) if error.code == Code::NotFound => None,
         owner => owner?.services.into_iter().next(),
     };
     let owner: Option<Service> = owner.map(decode_one).transpose()?;
     let networks = lists::networks(&mut client).await?;
-    let task_node = match found.slot.node() {
+    let task_node = match task.slot.node() {
         Some(node) => lists::nodes(&mut client).await?.remove(&node),
         None => None,
     };
-    let found = shut_down_if_lost(Arc::new(found), task_node.as_ref());
-    Ok(Reply::value(&adapt_job_task(render_task(&found, owner.as_ref(), &networks), &found, owner.as_ref())))
+    let task = shut_down_if_lost(Arc::new(task), task_node.as_ref());
+    Ok(Reply::value(&adapt_job_task(render_task(&task, owner.as_ref(), &networks), &task, owner.as_ref())))
 }
 
 /// Finds a task by ID, name or ID prefix.

@@ -85,10 +85,11 @@ fn read(path: &Path) -> Result<Vec<u8>> {
 /// Reads the certificates in a file, which must contain at least one.
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let pem = read(path)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    let found = found.map_err(|error| anyhow::anyhow!("{} is not valid PEM: {error}", path.display()))?;
-    anyhow::ensure!(!found.is_empty(), "{} contains no PEM certificate", path.display());
-    Ok(found)
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+    let certificates =
+        certificates.map_err(|error| anyhow::anyhow!("{} is not valid PEM: {error}", path.display()))?;
+    anyhow::ensure!(!certificates.is_empty(), "{} contains no PEM certificate", path.display());
+    Ok(certificates)
 }
 
 /// A port for clients on other machines.
@@ -152,12 +153,12 @@ impl TlsPort {
 
     /// The TLS configuration for the next connection. If changed files fail to load, the old configuration is kept.
     async fn current_config(&mut self) -> Arc<ServerConfig> {
-        let (files, known) = (self.files.clone(), self.versions);
+        let (files, known_versions) = (self.files.clone(), self.versions);
         // One check at a time, so that a hung file system blocks only one thread.
         let check = self.check.get_or_insert_with(|| {
             tokio::task::spawn_blocking(move || {
                 let versions = files.versions();
-                (versions != known).then(|| (versions, files.load()))
+                (versions != known_versions).then(|| (versions, files.load()))
             })
         });
         let Ok(checked) = timeout(CHECK_TIMEOUT, check).await else { return self.config.clone() };

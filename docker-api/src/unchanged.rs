@@ -15,20 +15,20 @@ pub(crate) struct NoOpUpdates(Mutex<VecDeque<ServiceId>>);
 
 impl NoOpUpdates {
     pub(crate) fn record_update(&self, before: &Service) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if !before.previous.is_empty() || known.contains(&before.id) {
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !before.previous.is_empty() || cache.contains(&before.id) {
             return;
         }
-        if known.len() == SERVICES_MAX {
-            known.pop_front();
+        if cache.len() == SERVICES_MAX {
+            cache.pop_front();
         }
-        known.push_back(before.id);
+        cache.push_back(before.id);
     }
 
     /// Fills in the previous spec that Docker would report.
     pub(crate) fn fill_previous_spec(&self, service: &mut Service) {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if service.previous.is_empty() && known.contains(&service.id) {
+        let cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if service.previous.is_empty() && cache.contains(&service.id) {
             service.previous.push(Revision {
                 number: service.revision,
                 author: String::new(),

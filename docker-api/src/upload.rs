@@ -34,12 +34,12 @@ pub(crate) async fn read_body(
     large: &Limiter,
 ) -> Result<BufferedBody, Failure> {
     let read = async {
-        let (mut all, mut permit) = (BytesMut::new(), None);
+        let (mut buffer, mut permit) = (BytesMut::new(), None);
         while let Some(frame) = body.frame().await {
             let frame =
                 frame.map_err(|error| Failure::invalid(format!("cannot read the request body: {error}")))?;
             let Ok(bytes) = frame.into_data() else { continue };
-            let size = all.len() + bytes.len();
+            let size = buffer.len() + bytes.len();
             if size > max_bytes {
                 let message = format!("the request body exceeds {max_bytes} bytes");
                 return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, message));
@@ -47,9 +47,9 @@ pub(crate) async fn read_body(
             if size > SMALL_BYTES && permit.is_none() {
                 permit = large.take().await;
             }
-            all.extend_from_slice(&bytes);
+            buffer.extend_from_slice(&bytes);
         }
-        Ok(BufferedBody { bytes: all.freeze(), permit })
+        Ok(BufferedBody { bytes: buffer.freeze(), permit })
     };
     timeout(time_limit, read)
         .await
@@ -82,8 +82,8 @@ impl Upload {
     }
 }
 
-fn timeout_error(what: &str, time_limit: Duration) -> Failure {
-    Failure::new(StatusCode::REQUEST_TIMEOUT, format!("{what} within {} s", time_limit.as_secs()))
+fn timeout_error(problem: &str, time_limit: Duration) -> Failure {
+    Failure::new(StatusCode::REQUEST_TIMEOUT, format!("{problem} within {} s", time_limit.as_secs()))
 }
 
 #[cfg(test)]

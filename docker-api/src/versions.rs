@@ -18,8 +18,8 @@ fn parse_version(text: &str) -> Result<u64, Failure> {
 }
 
 /// The error for a conflicting concurrent update. Clients match on the start of the message and retry.
-pub(crate) fn out_of_sequence(what: &str) -> Failure {
-    let message = format!("update out of sequence: {what} has changed since it was read");
+pub(crate) fn out_of_sequence(object: &str) -> Failure {
+    let message = format!("update out of sequence: {object} has changed since it was read");
     Failure::new(StatusCode::INTERNAL_SERVER_ERROR, message)
 }
 

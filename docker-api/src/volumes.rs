@@ -11,24 +11,24 @@ use tonic::Code;
 
 pub(crate) async fn list(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let filters = Filters::read(call.query("filters"), &["dangling", "driver", "label", "name"])?;
-    let all = list_all(&mut api.client()).await?;
+    let volumes = list_all(&mut api.client()).await?;
     let (names, dangling) = (filters.names()?, filters.parse_bool("dangling")?);
-    let passing = all.iter().filter(|volume| {
+    let matching = volumes.iter().filter(|volume| {
         dangling.is_none_or(|dangling| dangling == volume.users.is_empty())
             && filters.passes("driver", |driver| driver == "local")
             && names.matches(&volume.name)
             && filters.object_labels(&volume.name, &volume.labels)
     });
     let list = Struct::new("VolumeList")
-        .with("Volumes", passing.map(render).collect::<Vec<_>>())
+        .with("Volumes", matching.map(render).collect::<Vec<_>>())
         .with("Warnings", Vec::<String>::new());
     Ok(Reply::value(&list.into()))
 }
 
 pub(crate) async fn inspect(api: &Api, call: &mut Call) -> Result<Reply, Failure> {
     let name = &call.path[1];
-    let all = list_all(&mut api.client()).await?;
-    let found = all.iter().find(|volume| volume.name == *name).ok_or_else(|| not_found_error(name))?;
+    let volumes = list_all(&mut api.client()).await?;
+    let found = volumes.iter().find(|volume| volume.name == *name).ok_or_else(|| not_found_error(name))?;
     Ok(Reply::value(&render(found).into()))
 }
 

@@ -42,17 +42,17 @@ fn digest(password: &[u8], salt: &[u8]) -> [u8; 16] {
     let mixed = md5(&[password, salt, password]);
     let mut begin = [password, PREFIX.as_bytes(), salt].concat();
     begin.extend(mixed.iter().cycle().take(password.len()));
-    let mut left = password.len();
-    while left > 0 {
-        begin.push(if left % 2 == 1 { 0 } else { password[0] });
-        left /= 2;
+    let mut remaining = password.len();
+    while remaining > 0 {
+        begin.push(if remaining % 2 == 1 { 0 } else { password[0] });
+        remaining /= 2;
     }
     let mut last = md5(&[&begin]);
     for round in 0..ROUNDS {
         let (first, end): (&[u8], &[u8]) = if round % 2 == 1 { (password, &last) } else { (&last, password) };
         let salt = if round % 3 > 0 { salt } else { &[] };
-        let again = if round % 7 > 0 { password } else { &[] };
-        last = md5(&[first, salt, again, end]);
+        let password_part = if round % 7 > 0 { password } else { &[] };
+        last = md5(&[first, salt, password_part, end]);
     }
     last
 }

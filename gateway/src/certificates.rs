@@ -62,18 +62,18 @@ impl Certificates {
     }
 
     /// Whether two hosts have the same certificate.
-    pub(crate) fn have_same_certificate(&self, one: &str, other: &str) -> bool {
-        self.find(one).zip(self.find(other)).is_some_and(|(one, other)| Arc::ptr_eq(&one, &other))
+    pub(crate) fn have_same_certificate(&self, host: &str, other: &str) -> bool {
+        self.find(host).zip(self.find(other)).is_some_and(|(host, other)| Arc::ptr_eq(&host, &other))
     }
 
     /// The certificate for a host.
     fn find(&self, host: &str) -> Option<Arc<CertifiedKey>> {
-        let own = self.user_supplied.load().find(host);
-        let found = own
+        let user_supplied = self.user_supplied.load().find(host);
+        let found = user_supplied
             .clone()
             .filter(|(expires_at, _)| *expires_at > now())
             .or_else(|| self.hosts.load().find(host));
-        found.or(own).map(|(_, key)| key)
+        found.or(user_supplied).map(|(_, key)| key)
     }
 }
 
@@ -110,8 +110,8 @@ impl CertificateIndex {
         let Self(names) = self;
         let host = host.to_ascii_lowercase();
         let wildcard = || names.get(&format!("{WILDCARD}{}", host.split_once('.')?.1));
-        let own = names.get(&host);
-        own.filter(|(expires_at, _)| *expires_at > now()).or_else(wildcard).or(own).cloned()
+        let exact = names.get(&host);
+        exact.filter(|(expires_at, _)| *expires_at > now()).or_else(wildcard).or(exact).cloned()
     }
 }
 

@@ -49,14 +49,14 @@ pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
 pub(crate) fn compress(mut response: Response<Body>, Encoders(permits): &Encoders) -> Response<Body> {
     let is_long = response.body().size_hint().upper().is_none_or(|bytes| bytes >= BYTES_MIN);
     let headers = response.headers_mut();
-    let has = |headers: &HeaderMap, name: HeaderName, part: &str| {
+    let header_contains = |headers: &HeaderMap, name: HeaderName, part: &str| {
         let value = headers.get(name).and_then(|value| value.to_str().ok());
         value.is_some_and(|value| value.contains(part))
     };
-    let is_text = COMPRESSIBLE_TYPES.iter().any(|part| has(headers, CONTENT_TYPE, part));
+    let is_text = COMPRESSIBLE_TYPES.iter().any(|part| header_contains(headers, CONTENT_TYPE, part));
     let is_fixed = headers.contains_key(CONTENT_ENCODING)
         || headers.contains_key(CONTENT_RANGE)
-        || has(headers, CACHE_CONTROL, "no-transform");
+        || header_contains(headers, CACHE_CONTROL, "no-transform");
     if !is_text || is_fixed || !is_long {
         return response;
     }

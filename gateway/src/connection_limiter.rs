@@ -47,8 +47,8 @@ impl ConnectionLimiter {
         permit: OwnedSemaphorePermit,
     ) -> Option<ConnectionPermit> {
         let address = client_key(address);
-        let mut all = self.lock_counts();
-        let count = all.entry(address).or_default();
+        let mut counts = self.lock_counts();
+        let count = counts.entry(address).or_default();
         if *count >= CONNECTIONS_PER_CLIENT_MAX && !is_trusted {
             return None;
         }
@@ -67,11 +67,11 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut all = self.limiter.lock_counts();
-        if let Some(count) = all.get_mut(&self.address) {
+        let mut counts = self.limiter.lock_counts();
+        if let Some(count) = counts.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {
-                all.remove(&self.address);
+                counts.remove(&self.address);
             }
         }
     }

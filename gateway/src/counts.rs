@@ -45,13 +45,13 @@ pub(crate) struct Counters {
 impl Counters {
     /// Records a response whose headers were ready after `latency`.
     pub(crate) fn add(&self, status: StatusCode, latency: Duration) {
-        let one = |counts: &[AtomicU64], at: usize| {
+        let increment = |counts: &[AtomicU64], at: usize| {
             if let Some(count) = counts.get(at) {
                 count.fetch_add(1, Ordering::Relaxed);
             }
         };
-        one(&self.status_classes, usize::from(status.as_u16() / 100).saturating_sub(1));
-        one(&self.latencies, bucket(latency));
+        increment(&self.status_classes, usize::from(status.as_u16() / 100).saturating_sub(1));
+        increment(&self.latencies, bucket(latency));
         let latency = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         self.latency_us.fetch_add(latency, Ordering::Relaxed);
     }
@@ -85,28 +85,29 @@ pub(crate) struct CounterRegistry(Mutex<BTreeMap<(String, u64), Arc<Counters>>>)
 impl CounterRegistry {
     /// The counters of a version, created on first use.
     pub(crate) fn for_version(&self, service: &str, version: u64) -> Arc<Counters> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_version = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let new = || Arc::new(Counters { service: service.to_owned(), version, ..Counters::default() });
-        all.entry((service.to_owned(), version)).or_insert_with(new).clone()
+        by_version.entry((service.to_owned(), version)).or_insert_with(new).clone()
     }
 
     /// Drops the counters of services that are not in `services`, and of each service's oldest versions.
     pub(crate) fn retain_services(&self, services: &BTreeSet<&str>) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|(service, _), _| services.contains(service.as_str()));
+        let mut by_version = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        by_version.retain(|(service, _), _| services.contains(service.as_str()));
         for service in services {
             let of_service = ((*service).to_owned(), 1)..=((*service).to_owned(), u64::MAX);
-            let versions: Vec<u64> = all.range(of_service).map(|((_, version), _)| *version).collect();
+            let versions: Vec<u64> = by_version.range(of_service).map(|((_, version), _)| *version).collect();
             for old in &versions[..versions.len().saturating_sub(VERSIONS_MAX)] {
-                all.remove(&((*service).to_owned(), *old));
+                by_version.remove(&((*service).to_owned(), *old));
             }
         }
     }
 
     /// The metrics of the versions that have received requests.
     pub(crate) fn snapshot(&self) -> Vec<RequestCounts> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.values()
+        let by_version = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        by_version
+            .values()
             .map(|counters| counters.count())
             .filter(|count| count.classes != [0; 5] || count.aborted > 0)
             .collect()

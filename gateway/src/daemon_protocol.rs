@@ -105,8 +105,8 @@ pub(crate) async fn receive_response(stream: &UnixStream) -> io::Result<(u8, Vec
         }
         let mut sockets = Vec::new();
         for message in control.drain() {
-            if let RecvAncillaryMessage::ScmRights(rights) = message {
-                sockets.extend(rights);
+            if let RecvAncillaryMessage::ScmRights(fds) = message {
+                sockets.extend(fds);
             }
         }
         Ok((byte[0], sockets))

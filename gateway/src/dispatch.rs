@@ -58,8 +58,8 @@ impl Gateway {
             None => {}
         }
         let Some(line) = line else { return response };
-        let by = counters.as_ref().map(|counters| (counters.service.as_str(), counters.version));
-        line.log_on_completion(response, by, started, self.log.clone()).map(|body| body.boxed_unsync())
+        let served_by = counters.as_ref().map(|counters| (counters.service.as_str(), counters.version));
+        line.log_on_completion(response, served_by, started, self.log.clone()).map(|body| body.boxed_unsync())
     }
 
     /// Produces the response. For a routed request, sets `counters` to those of the service version that served it.

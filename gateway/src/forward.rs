@@ -240,16 +240,16 @@ fn clone_without_body(request: &Request<Body>) -> Box<Request<Body>> {
     copy
 }
 
-/// Sets the version, host and URI of a request as the target's protocol requires. `rest` is the path and the query.
+/// Sets the version, host and URI of a request as the target's protocol requires. `path_and_query` is the path and the query.
 pub(crate) fn set_upstream_target(
     request: &mut Request<Body>,
     target: Target,
     host: &str,
-    rest: PathAndQuery,
+    path_and_query: PathAndQuery,
 ) {
     let host = if target.keeps_host { host } else { "localhost" };
     let mut parts = http::uri::Parts::default();
-    parts.path_and_query = Some(rest);
+    parts.path_and_query = Some(path_and_query);
     match target.protocol {
         Protocol::Http1 | Protocol::Https => {
             *request.version_mut() = Version::HTTP_11;

@@ -127,10 +127,10 @@ impl Gateway {
 
     /// Withdraws one retry from the budget, if possible. Unlimited retries would add load to overloaded tasks.
     pub(crate) fn try_withdraw_retry(&self) -> bool {
-        let left = self.retry_budget.fetch_sub(RETRY_COST, Ordering::Relaxed);
-        if left < RETRY_COST {
+        let balance = self.retry_budget.fetch_sub(RETRY_COST, Ordering::Relaxed);
+        if balance < RETRY_COST {
             self.retry_budget.fetch_add(RETRY_COST, Ordering::Relaxed);
         }
-        left >= RETRY_COST
+        balance >= RETRY_COST
     }
 }

@@ -21,7 +21,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     if !headers.keys().any(|name| name == TE || HOP_BY_HOP.contains(&name.as_str())) {
         return;
     }
-    let named: Vec<HeaderName> = headers
+    let connection_headers: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()
         .filter_map(|value| value.to_str().ok())
@@ -31,7 +31,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let wants_trailers = headers.get_all(TE).iter().any(|value| {
         value.to_str().is_ok_and(|value| value.split(',').any(|coding| coding.trim() == "trailers"))
     });
-    for name in named.iter().filter(|name| **name != HOST && **name != TRAILER) {
+    for name in connection_headers.iter().filter(|name| **name != HOST && **name != TRAILER) {
         headers.remove(name);
     }
     for name in HOP_BY_HOP {

@@ -31,10 +31,10 @@ impl Limiters {
         let mut arrivals = self.arrivals.lock().unwrap_or_else(PoisonError::into_inner);
         if arrivals.len() >= CLIENTS_MAX {
             // Evict idle clients first, then also active clients, so that evictions stay rare even if all are active.
-            let mut kept = 0;
+            let mut active_count = 0;
             arrivals.retain(|_, arrival| {
-                kept += usize::from(*arrival > now);
-                *arrival > now && kept <= CLIENTS_MAX / 2
+                active_count += usize::from(*arrival > now);
+                *arrival > now && active_count <= CLIENTS_MAX / 2
             });
         }
         let arrival = arrivals.entry(key).or_insert(now);

@@ -161,14 +161,14 @@ impl Gateway {
         }
         let mut stream = PeekedStream::new(stream);
         let is_trusted = self.view().settings.trusts(accepted.address.ip());
-        let opening = async {
+        let handshake = async {
             let client = if is_trusted { stream.read_proxy_header().await? } else { None };
             std::io::Result::Ok((client, acceptor.is_none() && stream.is_http2().await?))
         };
         // Proxies and browsers open connections before they need them.
         let opened = tokio::select! {
             biased;
-            opened = timeout(self.timeouts.idle_timeout, opening) => opened,
+            opened = timeout(self.timeouts.idle_timeout, handshake) => opened,
             () = async {
                 accepted.closing.cancelled().await;
                 sleep(FIRST_REQUEST_TIMEOUT).await;

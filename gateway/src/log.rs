@@ -127,16 +127,16 @@ impl Line {
         }
     }
 
-    /// Wraps a response, so that the entry is written when it completes. `by` is the service that responded, with the
+    /// Wraps a response, so that the entry is written when it completes. `served_by` is the service that responded, with the
     /// spec version of its task.
     pub(crate) fn log_on_completion(
         mut self,
         response: Response<Body>,
-        by: Option<(&str, u64)>,
+        served_by: Option<(&str, u64)>,
         started: Instant,
         log: Log,
     ) -> Response<LoggedBody> {
-        if let Some((service, version)) = by {
+        if let Some((service, version)) = served_by {
             (self.service, self.version) = (service.to_owned(), version);
         }
         self.status = response.status().as_u16();

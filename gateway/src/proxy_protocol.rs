@@ -40,10 +40,10 @@ enum ProxyHeader {
 
 impl ProxyHeader {
     fn read(bytes: &[u8]) -> Self {
-        let begins = |mark: &[u8]| bytes.iter().zip(mark).all(|(byte, marked)| byte == marked);
-        if begins(V2_SIGNATURE) {
+        let matches_prefix = |mark: &[u8]| bytes.iter().zip(mark).all(|(byte, marked)| byte == marked);
+        if matches_prefix(V2_SIGNATURE) {
             if bytes.len() < V2_BYTES_MIN { Self::Incomplete } else { Self::parse_v2(bytes) }
-        } else if begins(V1_SIGNATURE) {
+        } else if matches_prefix(V1_SIGNATURE) {
             if bytes.len() < V1_SIGNATURE.len() { Self::Incomplete } else { Self::parse_v1(bytes) }
         } else {
             Self::Absent

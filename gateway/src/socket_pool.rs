@@ -49,12 +49,12 @@ impl SocketPool {
             let network = service.tasks.first()?.network;
             Some((network, service.own_address?))
         });
-        let wanted: BTreeMap<u32, Ipv4Addr> = of_services.collect();
+        let desired: BTreeMap<u32, Ipv4Addr> = of_services.collect();
         let mut networks = self.networks();
-        let is_lost = |(network, pool): &(&u32, &NetworkSockets)| wanted.get(network) != Some(&pool.address);
+        let is_lost = |(network, pool): &(&u32, &NetworkSockets)| desired.get(network) != Some(&pool.address);
         let lost: BTreeSet<u32> = networks.iter().filter(is_lost).map(|(network, _)| *network).collect();
         networks.retain(|network, _| !lost.contains(network));
-        for (network, address) in wanted {
+        for (network, address) in desired {
             networks.entry(network).or_insert_with(|| NetworkSockets { address, sockets: Vec::new() });
         }
         self.refill_needed.notify_one();
@@ -72,7 +72,7 @@ impl SocketPool {
 
     /// Requests sockets from the daemon at `path` whenever the pool is not full. Never returns.
     pub(crate) async fn fill(&self, path: &Path) {
-        let mut pause = RETRY_DELAY;
+        let mut delay = RETRY_DELAY;
         loop {
             let mut is_complete = true;
             for (network, address, count) in self.shortfalls() {
@@ -89,10 +89,10 @@ impl SocketPool {
                     }
                 }
             }
-            pause = if is_complete { RETRY_DELAY } else { (pause * 2).min(RETRY_DELAY_MAX) };
+            delay = if is_complete { RETRY_DELAY } else { (delay * 2).min(RETRY_DELAY_MAX) };
             tokio::select! {
                 () = self.refill_needed.notified() => {}
-                () = sleep(pause), if !is_complete => {}
+                () = sleep(delay), if !is_complete => {}
             }
         }
     }

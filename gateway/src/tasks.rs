@@ -113,8 +113,8 @@ impl ConnectionPool {
 
 impl Shard {
     fn take(&self, upstream: UpstreamTarget, age_max: Duration) -> Option<PooledConnection> {
-        let mut all = lock(&self.0);
-        let idle = all.get_mut(&upstream)?;
+        let mut connections = lock(&self.0);
+        let idle = connections.get_mut(&upstream)?;
         // The most recently used connection is last.
         while let Some((since, open)) = idle.pop() {
             if open.is_expired() {
@@ -132,13 +132,13 @@ impl Shard {
                 return None;
             }
         }
-        all.remove(&upstream);
+        connections.remove(&upstream);
         None
     }
 
     fn put(&self, upstream: UpstreamTarget, open: PooledConnection) {
-        let mut all = lock(&self.0);
-        let idle = all.entry(upstream).or_default();
+        let mut connections = lock(&self.0);
+        let idle = connections.entry(upstream).or_default();
         idle.push((Instant::now(), open));
         if idle.len() > IDLE_MAX {
             idle.remove(0);

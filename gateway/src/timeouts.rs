@@ -234,9 +234,9 @@ impl<S: Stream> MonitoredStream<S> {
         Self { stream, activity, encoded: Bytes::new(), is_shut_down: false }
     }
 
-    fn track_write<T>(&self, wrote: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        self.activity.record_write(wrote.is_pending());
-        wrote
+    fn track_write<T>(&self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        self.activity.record_write(result.is_pending());
+        result
     }
 }
 
@@ -272,8 +272,8 @@ impl<S: Stream> AsyncRead for MonitoredStream<S> {
 
 impl<S: Stream> AsyncWrite for MonitoredStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let wrote = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.track_write(wrote)
+        let result = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.track_write(result)
     }
 
     fn poll_write_vectored(
@@ -281,8 +281,8 @@ impl<S: Stream> AsyncWrite for MonitoredStream<S> {
         cx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let wrote = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
-        self.track_write(wrote)
+        let result = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
+        self.track_write(result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -290,14 +290,14 @@ impl<S: Stream> AsyncWrite for MonitoredStream<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let wrote = Pin::new(&mut self.stream).poll_flush(cx);
-        self.track_write(wrote)
+        let result = Pin::new(&mut self.stream).poll_flush(cx);
+        self.track_write(result)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let wrote = Pin::new(&mut self.stream).poll_shutdown(cx);
-        self.is_shut_down = wrote.is_ready();
-        self.track_write(wrote)
+        let result = Pin::new(&mut self.stream).poll_shutdown(cx);
+        self.is_shut_down = result.is_ready();
+        self.track_write(result)
     }
 }
 

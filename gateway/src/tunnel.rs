@@ -63,11 +63,11 @@ where
     A: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,
 {
-    let mut back = Direction::default();
+    let mut backward = Direction::default();
     poll_fn(|cx| {
         let forward = forward.poll(cx, Pin::new(&mut one), Pin::new(&mut other))?;
-        let back = back.poll(cx, Pin::new(&mut other), Pin::new(&mut one))?;
-        if forward.is_ready() && back.is_ready() { Poll::Ready(Ok(())) } else { Poll::Pending }
+        let backward = backward.poll(cx, Pin::new(&mut other), Pin::new(&mut one))?;
+        if forward.is_ready() && backward.is_ready() { Poll::Ready(Ok(())) } else { Poll::Pending }
     })
     .await
 }

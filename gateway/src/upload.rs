@@ -75,19 +75,19 @@ impl ClientBody {
         idle_timeout: Duration,
         expects_continue: bool,
     ) -> (Self, Arc<Upload>) {
-        let (wanted, sent) = (CancellationToken::new(), CancellationToken::new());
+        let (body_requested, sent) = (CancellationToken::new(), CancellationToken::new());
         let upload = Arc::new(Upload {
             limit: u64::MAX.into(),
             error: OnceLock::new(),
             idle_timeout: OnceLock::new(),
-            body_requested: wanted,
+            body_requested,
             body_finished: sent,
             completed_at: OnceLock::new(),
             is_http2: connection.is_none(),
         });
         let gate = expects_continue.then(|| {
-            let wanted = upload.body_requested.clone();
-            Box::pin(async move { drop(timeout(CONTINUE_TIMEOUT, wanted.cancelled()).await) }) as _
+            let body_requested = upload.body_requested.clone();
+            Box::pin(async move { drop(timeout(CONTINUE_TIMEOUT, body_requested.cancelled()).await) }) as _
         });
         let (body, shared) = (Some(body), upload.clone());
         (

@@ -87,7 +87,7 @@ impl RoutingView {
                     .unwrap_or_default(),
             };
             let mut tasks: Vec<Task> = service.tasks.iter().zip(versions).map(task).collect();
-            let former = metered.get(&service.id);
+            let previous = metered.get(&service.id);
             Service {
                 id: service.id,
                 port_overrides: service
@@ -99,12 +99,12 @@ impl RoutingView {
                 canary_percent: service.split.map_or(0, |split| split.percent),
                 canary: service.split.map(|split| {
                     let meter =
-                        former.and_then(|it| it.canary.clone()).filter(|it| it.version == split.version);
+                        previous.and_then(|it| it.canary.clone()).filter(|it| it.version == split.version);
                     meter.unwrap_or_else(|| Arc::new(CanaryMeter::new(split.version)))
                 }),
                 demand: service
                     .autoscale
-                    .map(|_| former.and_then(|it| it.demand.clone()).unwrap_or_default()),
+                    .map(|_| previous.and_then(|it| it.demand.clone()).unwrap_or_default()),
                 wake_timeout: service.autoscale.and_then(|it| it.wake_timeout),
                 name: service.name.clone(),
                 routes: service.routes.clone(),
@@ -158,9 +158,10 @@ impl RoutingView {
         route: Option<&Route>,
         target: Target,
     ) -> Option<(&Service, Target)> {
-        let own = self.service_named(name).map(|service| (service, target));
-        let Some(route) = route.filter(|route| own.is_none_or(|(it, _)| !it.routes.contains(route))) else {
-            return own;
+        let same_service = self.service_named(name).map(|service| (service, target));
+        let Some(route) = route.filter(|route| same_service.is_none_or(|(it, _)| !it.routes.contains(route)))
+        else {
+            return same_service;
         };
         let namespace = name.split_once('/').map(|it| it.0);
         let mut siblings =
@@ -169,7 +170,9 @@ impl RoutingView {
             it.rule == route.rule
                 && **it == Route { target: Target { port: it.target.port, ..target }, ..route.clone() }
         };
-        siblings.find_map(|service| Some((service, service.routes.iter().find(is_moved)?.target))).or(own)
+        siblings
+            .find_map(|service| Some((service, service.routes.iter().find(is_moved)?.target)))
+            .or(same_service)
     }
 
     pub(crate) fn service_named(&self, name: &str) -> Option<&Service> {
@@ -191,10 +194,10 @@ impl Service {
         if self.port_overrides.is_empty() {
             return self.choose_task(number, tried);
         }
-        let others = self.tasks.iter().filter(|task| self.target_at(task, target).port == 0);
+        let without_port = self.tasks.iter().filter(|task| self.target_at(task, target).port == 0);
         self.choose_task(
             number,
-            &Vec::from_iter(others.map(|task| task.endpoint).chain(tried.iter().copied())),
+            &Vec::from_iter(without_port.map(|task| task.endpoint).chain(tried.iter().copied())),
         )
     }
 

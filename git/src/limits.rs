@@ -17,12 +17,12 @@ pub(crate) const PATH_BYTES_MAX: usize = 1024;
 pub struct TooLarge(String);
 
 impl TooLarge {
-    pub(crate) fn bytes(what: &str, limit: usize) -> Self {
-        Self(format!("{what} exceeds the limit of {} MiB", limit >> 20))
+    pub(crate) fn bytes(subject: &str, limit: usize) -> Self {
+        Self(format!("{subject} exceeds the limit of {} MiB", limit >> 20))
     }
 
-    pub(crate) fn count(what: &str, limit: usize) -> Self {
-        Self(format!("it exceeds the limit of {limit} {what}"))
+    pub(crate) fn count(unit: &str, limit: usize) -> Self {
+        Self(format!("it exceeds the limit of {limit} {unit}"))
     }
 }
 

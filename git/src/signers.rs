@@ -121,8 +121,8 @@ fn verify_signature(mut key: &[u8], mut rest: &[u8], mut message: Vec<u8>) -> Op
         return RsaPublicKeyComponents { n, e }.verify(parameters, &message, &pad(signature, n.len())).ok();
     }
     let mut ecdsa = |algorithm: &'static algorithms::EcdsaVerificationAlgorithm, width| {
-        let ([_curve, point], numbers) = (take(&mut key)?, take::<2>(&mut signature)?);
-        Some((UnparsedPublicKey::new(algorithm, point), numbers.map(|it| pad(magnitude(it), width)).concat()))
+        let ([_curve, point], scalars) = (take(&mut key)?, take::<2>(&mut signature)?);
+        Some((UnparsedPublicKey::new(algorithm, point), scalars.map(|it| pad(magnitude(it), width)).concat()))
     };
     let (public, signature) = match kind {
         _ if kind != algorithm => return None,

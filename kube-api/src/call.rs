@@ -182,12 +182,12 @@ impl Call {
             "application/vnd.kubernetes.protobuf" => schema::decode_protobuf(&self.body),
             APPLY_PATCH | "application/yaml" => serde_json::from_slice(&self.body).or_else(|_| {
                 let mut documents = Reader::default().read_values("body", &self.body)?;
-                let only = documents.pop().filter(|_| documents.is_empty());
-                only.map(|(value, _)| value).ok_or_else(|| "expected one YAML document".to_owned())
+                let document = documents.pop().filter(|_| documents.is_empty());
+                document.map(|(value, _)| value).ok_or_else(|| "expected one YAML document".to_owned())
             }),
             _ => serde_json::from_slice(&self.body).map_err(|error| error.to_string()),
         };
-        parsed.map_err(|why| ApiError::bad_request(format!("invalid request body: {why}")))
+        parsed.map_err(|reason| ApiError::bad_request(format!("invalid request body: {reason}")))
     }
 
     /// Applies the body to an object, as the kind of patch that the content type names.

@@ -93,8 +93,9 @@ impl Session {
         match &mut *self.previous.lock().unwrap_or_else(PoisonError::into_inner) {
             Some((previous, client)) if previous == identity => Ok(client.clone()),
             previous => {
-                let (daemon, own) = (self.daemon.clone(), identity.clone());
-                let connection = Connection::with_connector(Box::new(move || daemon.connect(own.clone())));
+                let (daemon, owned_identity) = (self.daemon.clone(), identity.clone());
+                let connection =
+                    Connection::with_connector(Box::new(move || daemon.connect(owned_identity.clone())));
                 let client = connection.with_namespace(ALL_NAMESPACES)?.client(None);
                 Ok(previous.insert((identity.clone(), client)).1.clone())
             }

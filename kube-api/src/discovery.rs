@@ -81,18 +81,18 @@ pub(crate) fn verbs(resource: &Resource) -> &'static str {
 
 /// All groups and versions, in order of preference.
 fn api_versions() -> Vec<&'static str> {
-    let mut all = Vec::new();
+    let mut versions = Vec::new();
     for version in ALL
         .iter()
         .map(|it| it.api_version)
         .chain([versions::AUTOSCALING_V1])
         .chain(VIRTUAL.iter().map(|it| it.0))
     {
-        if !all.contains(&version) {
-            all.push(version);
+        if !versions.contains(&version) {
+            versions.push(version);
         }
     }
-    all
+    versions
 }
 
 fn path_of(api_version: &str) -> String {

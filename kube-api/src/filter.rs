@@ -58,7 +58,7 @@ impl Filter {
     }
 
     pub fn matches(&self, object: &Object) -> bool {
-        let holds = |field: &FieldRequirement| {
+        let is_satisfied = |field: &FieldRequirement| {
             let is_equal = match object.at(field.path).value {
                 Value::Null => field.zero == field.value,
                 Value::String(text) => *text == field.value,
@@ -66,7 +66,7 @@ impl Filter {
             };
             is_equal == field.is_equal
         };
-        self.fields.iter().all(holds) && selector::matches(&self.labels, object.labels())
+        self.fields.iter().all(is_satisfied) && selector::matches(&self.labels, object.labels())
     }
 }
 

@@ -87,17 +87,17 @@ impl<'a> Operation<'a> {
 /// Returns `None` if anything else changes too.
 fn classify(current: &Object, new: &Object) -> Option<Change> {
     let [(old, old_count, old_restart), (new, count, restart)] = [current, new].map(|object| {
-        let mut rest = object.0.clone();
-        remove(&mut rest, "status");
-        let metadata = object_mut(&mut rest, "metadata");
+        let mut stripped = object.0.clone();
+        remove(&mut stripped, "status");
+        let metadata = object_mut(&mut stripped, "metadata");
         for key in ["uid", "resourceVersion", "managedFields"] {
             remove(metadata, key);
         }
-        let count = remove(object_mut(&mut rest, "spec"), "replicas");
+        let count = remove(object_mut(&mut stripped, "spec"), "replicas");
         let annotations =
-            ["spec", "template", "metadata", "annotations"].into_iter().fold(&mut rest, object_mut);
+            ["spec", "template", "metadata", "annotations"].into_iter().fold(&mut stripped, object_mut);
         let restart = remove(annotations, RESTART_ANNOTATION);
-        (rest, count, restart)
+        (stripped, count, restart)
     });
     if old != new {
         None

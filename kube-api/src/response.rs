@@ -51,9 +51,9 @@ pub(crate) fn stream(
 
 /// Adds `Warning` headers (RFC 7234, section 5.5), which clients print.
 pub(crate) fn add_warnings(response: &mut Response, warnings: &[String]) {
-    let rest =
+    let overflow_notice =
         (warnings.len() > WARNINGS_MAX).then(|| format!("{} more warnings", warnings.len() - WARNINGS_MAX));
-    for warning in warnings.iter().take(WARNINGS_MAX).chain(&rest) {
+    for warning in warnings.iter().take(WARNINGS_MAX).chain(&overflow_notice) {
         let text: String = warning.chars().take(WARNING_CHARS_MAX).collect();
         let text = text.replace(char::is_control, " ").replace('\\', "\\\\").replace('"', "\\\"");
         if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{text}\"").as_bytes()) {

@@ -54,10 +54,10 @@ fn to_scale(workload: &Object) -> Object {
     let metadata = Map::from_iter(keys.map(|key| (key.to_owned(), workload.0["metadata"][key].clone())));
     let labels = workload.at("spec.template.metadata.labels").string_map();
     let selector = Vec::from_iter(labels.iter().map(|(key, value)| format!("{key}={value}"))).join(",");
-    let [wanted, running] =
+    let [desired, running] =
         ["spec", "status"].map(|it| workload.0[it]["replicas"].as_u64().unwrap_or_default());
     Object(json!({
         "apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": metadata,
-        "spec": {"replicas": wanted}, "status": {"replicas": running, "selector": selector},
+        "spec": {"replicas": desired}, "status": {"replicas": running, "selector": selector},
     }))
 }

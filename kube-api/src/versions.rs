@@ -17,9 +17,9 @@ pub(crate) fn resources(api_version: &str) -> impl Iterator<Item = &'static Reso
 pub(crate) fn check_lossless(object: &Object, api_version: &str) -> Result<()> {
     let spec = &object.0["spec"];
     let mut metrics = spec["metrics"].items().iter().map(|it| &it["resource"]);
-    let fits = spec["behavior"].is_null()
+    let is_lossless = spec["behavior"].is_null()
         && metrics.all(|it| it["name"] == "cpu" && it["target"]["type"] == "Utilization");
-    if fits || api_version != AUTOSCALING_V1 {
+    if is_lossless || api_version != AUTOSCALING_V1 {
         return Ok(());
     }
     Err(ApiError::invalid(format!(

@@ -122,10 +122,10 @@ impl Watch {
 
 /// Replaces the sent objects, and returns the events. Deletions come first, since a new object can have an old name.
 fn diff(sent: &mut Sent, objects: Vec<Object>) -> Result<Vec<(&'static str, Object)>> {
-    let (mut former, mut changes) = (std::mem::take(sent), Vec::new());
+    let (mut previous, mut changes) = (std::mem::take(sent), Vec::new());
     for object in objects {
         let (key, text) = ((object.key(), object.at("metadata.uid").text().to_owned()), object.0.to_string());
-        match former.remove(&key) {
+        match previous.remove(&key) {
             None => changes.push(Ok(("ADDED", object))),
             Some(old) if old != text => changes.push(Ok(("MODIFIED", object))),
             Some(_) => {}
@@ -133,7 +133,7 @@ fn diff(sent: &mut Sent, objects: Vec<Object>) -> Result<Vec<(&'static str, Obje
         sent.insert(key, text);
     }
     let deleted = |text: String| Ok(("DELETED", Object(text.parse().map_err(ApiError::internal)?)));
-    former.into_values().map(deleted).chain(changes).collect()
+    previous.into_values().map(deleted).chain(changes).collect()
 }
 
 #[cfg(test)]

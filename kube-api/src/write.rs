@@ -147,13 +147,13 @@ fn configuration(call: &Call) -> Result<Object> {
 
 /// Completes an object's type and name from the URL, and rejects one that contradicts it.
 fn match_target(call: &Call, resource: &Resource, object: &mut Object) -> Result<()> {
-    let set = |parent: &mut Value, key: &str, wanted: &str| {
-        if !wanted.is_empty() && !["", wanted].contains(&parent[key].text()) {
+    let set = |parent: &mut Value, key: &str, expected: &str| {
+        if !expected.is_empty() && !["", expected].contains(&parent[key].text()) {
             return Err(ApiError::bad_request(format!(
-                "the object's {key} differs from {wanted:?} in the URL"
+                "the object's {key} differs from {expected:?} in the URL"
             )));
         }
-        parent[key] = if wanted.is_empty() { Value::Null } else { wanted.into() };
+        parent[key] = if expected.is_empty() { Value::Null } else { expected.into() };
         Ok(())
     };
     if !object.0.is_object() {
@@ -187,7 +187,8 @@ fn check_preconditions(
     expected: &Value,
 ) -> Result<()> {
     let version = expected["resourceVersion"].text();
-    let is_current = version.is_empty() || version.parse().is_ok_and(|seen: u64| Some(seen) >= stored);
+    let is_current =
+        version.is_empty() || version.parse().is_ok_and(|client_version: u64| Some(client_version) >= stored);
     let is_same = ["", current.at("metadata.uid").text()].contains(&expected["uid"].text());
     if is_current && is_same { Ok(()) } else { Err(conflict(resource, current.name())) }
 }

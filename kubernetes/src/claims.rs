@@ -48,12 +48,12 @@ pub(crate) fn is_reserved_for(volume: &Object, claim: &Value) -> bool {
 
 /// Whether a PersistentVolume is not reserved, and has what a claim asks for.
 pub(crate) fn satisfies(volume: &Object, claim: &Value) -> bool {
-    let (spec, wanted) = (&volume.0["spec"], &claim["spec"]);
+    let (spec, claim_spec) = (&volume.0["spec"], &claim["spec"]);
     spec["claimRef"].is_null()
         && has_class_of(volume, claim)
-        && capacity(volume) >= units(&wanted["resources"]["requests"]["storage"])
-        && wanted["accessModes"].items().iter().all(|mode| spec["accessModes"].items().contains(mode))
-        && (wanted["selector"].is_null() || selector::matches(&wanted["selector"], volume.labels()))
+        && capacity(volume) >= units(&claim_spec["resources"]["requests"]["storage"])
+        && claim_spec["accessModes"].items().iter().all(|mode| spec["accessModes"].items().contains(mode))
+        && (claim_spec["selector"].is_null() || selector::matches(&claim_spec["selector"], volume.labels()))
 }
 
 pub(crate) fn capacity(volume: &Object) -> Option<u64> {

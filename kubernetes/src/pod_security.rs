@@ -127,8 +127,8 @@ impl<'a> Check<'a> {
 
     fn check_confinement(&mut self, template: &Field<'a>) {
         let version = self.version;
-        let allows = |all: &[(u32, &str)], it: &Field<'_>| {
-            all.iter().any(|row| row.0 <= version && is_listed(row.1, it.text()))
+        let allows = |allowlist: &[(u32, &str)], it: &Field<'_>| {
+            allowlist.iter().any(|row| row.0 <= version && is_listed(row.1, it.text()))
         };
         for context in self.security_contexts() {
             for name in ["privileged", "windowsOptions.hostProcess"] {
@@ -174,10 +174,11 @@ impl<'a> Check<'a> {
             self.forbid(context.at("runAsUser"), |it| version >= 23 && **it == 0, "must not be 0");
         }
         let shared = self.spec.at("securityContext");
-        for own in self.containers.iter().map(|it| it.at("securityContext")) {
-            let is_unset = |name: &str| own.at(name).is_null() && shared.at(name).is_null();
-            let (escalates, added) = (own.at("allowPrivilegeEscalation"), own.at("capabilities.add"));
-            let drops_all = own.at("capabilities.drop").items().iter().any(|it| it == "ALL");
+        for container_context in self.containers.iter().map(|it| it.at("securityContext")) {
+            let is_unset = |name: &str| container_context.at(name).is_null() && shared.at(name).is_null();
+            let (escalates, added) =
+                (container_context.at("allowPrivilegeEscalation"), container_context.at("capabilities.add"));
+            let drops_all = container_context.at("capabilities.drop").items().iter().any(|it| it == "ALL");
             let adds_others = added.items().iter().any(|it| it != "NET_BIND_SERVICE");
             for (since, is_broken, name, rule) in [
                 (0, is_unset("runAsNonRoot"), "runAsNonRoot", "must be true, here or for the pod"),
@@ -186,7 +187,8 @@ impl<'a> Check<'a> {
                 (22, !drops_all, "capabilities.drop", "must include ALL"),
                 (22, adds_others, "capabilities.add", "may include only NET_BIND_SERVICE"),
             ] {
-                self.found.extend((is_broken && version >= since).then(|| (own.at(name), rule)));
+                self.found
+                    .extend((is_broken && version >= since).then(|| (container_context.at(name), rule)));
             }
         }
     }

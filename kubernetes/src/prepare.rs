@@ -46,20 +46,20 @@ pub fn prepare(
     unknown: FieldValidation,
     diagnostics: &mut Diagnostics,
 ) {
-    let mut own = Diagnostics::default();
+    let mut object_diagnostics = Diagnostics::default();
     match find_resource(object) {
-        Ok(resource) => prepare_known(object, resource, old, unknown, &mut own),
-        Err(message) => own.error(&object.at("kind"), message),
+        Ok(resource) => prepare_known(object, resource, old, unknown, &mut object_diagnostics),
+        Err(message) => object_diagnostics.error(&object.at("kind"), message),
     }
-    diagnostics.0.append(&mut own.0);
+    diagnostics.0.append(&mut object_diagnostics.0);
 }
 
 /// An object in the version in which its kind is stored. Errors are left for [`prepare`] to report.
 pub(crate) fn current_version(mut object: Object) -> Object {
-    let (mut converted, mut found) = (object.clone(), Diagnostics::default());
+    let (mut converted, mut new_diagnostics) = (object.clone(), Diagnostics::default());
     if let Ok(resource) = find_resource(&object) {
-        versions::upgrade(&mut converted, resource, &mut found);
-        if !found.has_errors() {
+        versions::upgrade(&mut converted, resource, &mut new_diagnostics);
+        if !new_diagnostics.has_errors() {
             object = converted;
         }
     }

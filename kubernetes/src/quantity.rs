@@ -62,7 +62,7 @@ fn parse(text: &str) -> Option<u128> {
         text.split_at(text.find(|c: char| c != '.' && !c.is_ascii_digit()).unwrap_or(text.len()));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
-    let position = |suffixes: &[&str]| suffixes.iter().position(|known| *known == suffix);
+    let position = |suffixes: &[&str]| suffixes.iter().position(|candidate| *candidate == suffix);
     let (digits, exponent) = match (position(&DECIMAL_SUFFIXES), position(&BINARY_SUFFIXES)) {
         (Some(steps), _) => (digits, steps as i32 * 3),
         (_, Some(steps)) => (digits.checked_mul(1024 << (10 * steps))?, 9),

@@ -160,11 +160,12 @@ fn peak_pods(state: &State, object: &Object, autoscalers: &[&Object]) -> u64 {
         _ => {
             let service = state.service_by_name(&qualify(object.namespace(), &service_name(object.name())));
             let current = service.and_then(|it| it.spec.mode.replicas()).map(u64::from);
-            let own = autoscalers
+            let autoscaler = autoscalers
                 .iter()
                 .map(|it| &it.0["spec"])
                 .find(|it| it["scaleTargetRef"]["name"] == object.name());
-            own.and_then(|it| it["maxReplicas"].as_u64())
+            autoscaler
+                .and_then(|it| it["maxReplicas"].as_u64())
                 .or(object.at("spec.replicas").as_u64())
                 .or(current)
                 .unwrap_or(1)

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 /// Whether a `LabelSelector` matches labels. An empty selector matches all, and a missing one matches none.
 pub fn matches(selector: &Value, labels: &Value) -> bool {
-    let holds = |expression: &Value| {
+    let is_satisfied = |expression: &Value| {
         let value = labels.get(expression["key"].text());
         let is_listed = value.is_some_and(|value| expression["values"].items().contains(value));
         match expression["operator"].text() {
@@ -18,7 +18,7 @@ pub fn matches(selector: &Value, labels: &Value) -> bool {
     };
     selector.is_object()
         && contains_all(&selector["matchLabels"], labels)
-        && selector["matchExpressions"].items().iter().all(holds)
+        && selector["matchExpressions"].items().iter().all(is_satisfied)
 }
 
 /// Whether `labels` has each of the required labels.

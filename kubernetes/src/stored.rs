@@ -63,7 +63,7 @@ pub(crate) fn with_values(state: &State, manifest: &Manifest) -> Object {
 
 /// Empties the values of a ConfigMap or Secret, and returns them.
 pub(crate) fn take_values(object: &mut Object) -> Vec<(String, Vec<u8>)> {
-    let taken = values_mut(object).map(|(key, value, is_base64)| {
+    let values = values_mut(object).map(|(key, value, is_base64)| {
         let value = std::mem::replace(value, "".into());
         (
             key.clone(),
@@ -74,7 +74,7 @@ pub(crate) fn take_values(object: &mut Object) -> Vec<(String, Vec<u8>)> {
             },
         )
     });
-    taken.collect()
+    values.collect()
 }
 
 /// The JSON for viewers; empty if it is the same.

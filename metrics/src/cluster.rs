@@ -52,10 +52,10 @@ pub(super) fn add_member(text: &mut TextEncoder, status: &pb::StatusResponse, ho
     if status.role() != pb::Role::Manager {
         return;
     }
-    let leads = f64::from(u8::from(is_leader(status)));
+    let leader_gauge = f64::from(u8::from(is_leader(status)));
     for (name, help, value) in [
-        ("swarm_manager_leader", "Whether this manager is the leader.", leads),
-        ("rswarm_raft_leader", "Whether this manager is the leader.", leads),
+        ("swarm_manager_leader", "Whether this manager is the leader.", leader_gauge),
+        ("rswarm_raft_leader", "Whether this manager is the leader.", leader_gauge),
         ("rswarm_raft_term", "Current Raft term.", status.term as f64),
         ("rswarm_raft_applied_index", "Index of the last applied Raft log entry.", status.applied as f64),
     ] {
@@ -122,7 +122,7 @@ impl Cluster {
             })
         });
         text.add(Kind::Gauge, "rswarm_service_tasks", "Tasks of each service by state.", states);
-        let waits = self.services().map(|(name, service, _)| {
+        let pending_ages = self.services().map(|(name, service, _)| {
             let waiting = tasks.get(service.id.as_str()).and_then(|tasks| tasks.oldest_pending);
             let waits_ms = waiting.map_or(0, |(since_ms, _)| now_ms.saturating_sub(since_ms));
             let mut labels = Labels::single("service", name);
@@ -133,7 +133,7 @@ impl Cluster {
             (labels, waits_ms as f64 / 1e3)
         });
         let help = "Age of the oldest unscheduled task.";
-        text.add(Kind::Gauge, "rswarm_service_waiting_seconds", help, waits);
+        text.add(Kind::Gauge, "rswarm_service_waiting_seconds", help, pending_ages);
         let updates = self.services().map(|(name, service, _)| {
             let state =
                 service.update_status.as_ref().map_or(UpdateState::Unspecified, |update| update.state());

@@ -89,51 +89,56 @@ pub(super) fn add(text: &mut TextEncoder, containers: &Containers, machine: &Mac
             Some((labels(container, &containers.node), container, container.state.usage?))
         })
         .collect();
-    let (root, whole) = (Labels::single("id", "/"), machine.usage());
+    let (root, machine_usage) = (Labels::single("id", "/"), machine.usage());
     for (kind, name, help, value) in METRICS {
-        let each = running.iter().map(|(labels, _, usage)| (labels, value(usage)));
-        let whole = Some((&root, value(&whole))).filter(|(_, value)| *value > 0.0);
-        text.add(kind, name, help, whole.into_iter().chain(each));
+        let per_container = running.iter().map(|(labels, _, usage)| (labels, value(usage)));
+        let machine_usage = Some((&root, value(&machine_usage))).filter(|(_, value)| *value > 0.0);
+        text.add(kind, name, help, machine_usage.into_iter().chain(per_container));
     }
     for (name, help, of_device, value) in NETWORK_METRICS {
         let devices = machine.devices.iter().filter(|device| device.name != "lo");
         let devices =
             devices.map(|device| (root.clone().with("interface", &device.name), of_device(device) as f64));
         // The containers of a task share their interfaces.
-        let each = running
+        let per_container = running
             .iter()
             .filter(|(_, container, _)| container.is_first())
             .map(|(labels, _, usage)| (labels.clone().with("interface", "eth0"), value(usage) as f64));
-        text.add(Counter, name, help, devices.chain(each));
+        text.add(Counter, name, help, devices.chain(per_container));
     }
     add_filesystems(text, &root, machine);
     let restartable = containers.all.iter().filter(|container| container.state.status.is_some());
     let restarts = restartable.map(|it| (labels(it, &containers.node), f64::from(it.restarts())));
     text.add(Counter, "rswarm_container_restarts_total", "Restarts in place.", restarts);
-    let each = |value: fn(&Container) -> f64| {
+    let per_container = |value: fn(&Container) -> f64| {
         running.iter().map(move |(labels, container, _)| (labels, value(container)))
     };
     text.add(
         Gauge,
         "container_start_time_seconds",
         "Start time since the Unix epoch.",
-        each(|container| nanos_to_seconds(container.state.started_at_ns)),
+        per_container(|container| nanos_to_seconds(container.state.started_at_ns)),
     );
     text.add(
         Gauge,
         "container_spec_memory_limit_bytes",
         "Memory limit; 0 for none.",
-        each(|container| container.limits().memory_bytes as f64),
+        per_container(|container| container.limits().memory_bytes as f64),
     );
     text.add(
         Gauge,
         "container_spec_cpu_quota",
         "CPU quota per period in microseconds; 0 for no limit.",
-        each(|container| (container.limits().nano_cpus / (1_000_000_000 / PERIOD_US)) as f64),
+        per_container(|container| (container.limits().nano_cpus / (1_000_000_000 / PERIOD_US)) as f64),
     );
-    text.add(Gauge, "container_spec_cpu_period", "CFS period in microseconds.", each(|_| PERIOD_US as f64));
-    let seen = running.iter().map(|(labels, ..)| (labels, (now_ms / 1000) as f64));
-    text.add(Gauge, "container_last_seen", "Time of this measurement since the Unix epoch.", seen);
+    text.add(
+        Gauge,
+        "container_spec_cpu_period",
+        "CFS period in microseconds.",
+        per_container(|_| PERIOD_US as f64),
+    );
+    let last_seen = running.iter().map(|(labels, ..)| (labels, (now_ms / 1000) as f64));
+    text.add(Gauge, "container_last_seen", "Time of this measurement since the Unix epoch.", last_seen);
     let processes = running.iter().map(|(labels, container, usage)| {
         let state = if container.state.state() == State::Paused { "stopped" } else { "running" };
         (labels.clone().with("state", state), usage.pids as f64)
@@ -164,8 +169,8 @@ fn add_filesystems(text: &mut TextEncoder, root: &Labels, machine: &Machine) {
 /// Adds the container counts by state, as Docker Engine does.
 fn add_states(text: &mut TextEncoder, containers: &Containers) {
     let count = |states: &[State]| {
-        let found = containers.all.iter().filter(|container| states.contains(&container.state.state()));
-        found.count() as f64
+        let matching = containers.all.iter().filter(|container| states.contains(&container.state.state()));
+        matching.count() as f64
     };
     let states = [
         ("paused", count(&[State::Paused])),
@@ -186,9 +191,9 @@ fn labels(container: &Container, node: &str) -> Labels {
     let labels = Labels::single("id", &format!("/docker/{}", container.id))
         .with("name", &container.name())
         .with("image", image);
-    let all = container.labels(node);
-    let named = EXPORTED_LABELS.iter().filter_map(|name| Some((*name, all.get(*name)?)));
-    named.fold(labels, |labels, (name, value)| {
+    let container_labels = container.labels(node);
+    let exported = EXPORTED_LABELS.iter().filter_map(|name| Some((*name, container_labels.get(*name)?)));
+    exported.fold(labels, |labels, (name, value)| {
         labels.with(&format!("container_label_{}", name.replace('.', "_")), value)
     })
 }

@@ -99,8 +99,8 @@ impl Metrics {
             let cluster = self.cluster.get(Box::pin(fetch_from_managers(self.client().await?))).await?;
             return Ok((format.content_type(), write_cluster(Option::as_ref(&cluster), format, now_ms())));
         }
-        let facts = self.snapshot.get(MetricsSnapshot::collect(self)).await?;
-        Ok((format.content_type(), facts.write(format, part)))
+        let snapshot = self.snapshot.get(MetricsSnapshot::collect(self)).await?;
+        Ok((format.content_type(), snapshot.write(format, part)))
     }
 
     async fn client(&self) -> Result<Client, Error> {

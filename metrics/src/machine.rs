@@ -122,7 +122,7 @@ impl Machine {
         for line in files.stat.lines() {
             let mut fields = line.split_whitespace();
             let name = fields.next().unwrap_or_default();
-            let mut first = || fields.next().and_then(|word| word.parse::<u64>().ok()).unwrap_or_default();
+            let mut first = || fields.next().and_then(|field| field.parse::<u64>().ok()).unwrap_or_default();
             match name {
                 "btime" => machine.boot_seconds = first(),
                 "intr" => machine.interrupts = first(),
@@ -136,7 +136,7 @@ impl Machine {
             }
         }
         let load = files.loadavg.split_whitespace().take(3);
-        machine.load = load.filter_map(|word| word.parse().ok()).collect();
+        machine.load = load.filter_map(|field| field.parse().ok()).collect();
         let memory = files.meminfo.lines().filter_map(|line| {
             let (name, amount) = line.split_once(':')?;
             let kib: u64 = amount.trim().strip_suffix("kB")?.trim().parse().ok()?;
@@ -146,8 +146,9 @@ impl Machine {
         let devices = files.net_dev.lines().filter_map(|line| {
             let (name, counts) = line.split_once(':')?;
             let counts = parse_numbers(counts.split_whitespace());
-            let four = |from: usize| -> Option<[u64; 4]> { counts.get(from..from + 4)?.try_into().ok() };
-            Some(Device { name: name.trim().to_owned(), received: four(0)?, sent: four(8)? })
+            let counters_at =
+                |from: usize| -> Option<[u64; 4]> { counts.get(from..from + 4)?.try_into().ok() };
+            Some(Device { name: name.trim().to_owned(), received: counters_at(0)?, sent: counters_at(8)? })
         });
         machine.devices = devices.collect();
         machine.disks = parse_diskstats(files.diskstats);
@@ -161,9 +162,9 @@ impl Machine {
     /// The resource usage of the whole machine, as if it were a container; 0 if unknown.
     pub(super) fn usage(&self) -> pb::TaskUsage {
         let time_ns = |modes: &[usize]| {
-            let each = self.cpus.iter();
+            let cpus = self.cpus.iter();
             let ticks =
-                each.flat_map(move |(_, ticks)| modes.iter().filter_map(move |mode| ticks.get(*mode)));
+                cpus.flat_map(move |(_, ticks)| modes.iter().filter_map(move |mode| ticks.get(*mode)));
             ticks.sum::<u64>().saturating_mul(10_000_000)
         };
         let of_disks = |column: usize| self.disks.iter().map(|disk| disk.count(column)).sum::<u64>();
@@ -242,8 +243,8 @@ impl Machine {
         for (name, help, amount) in amounts {
             let samples = self.filesystems.iter().flat_map(|system| {
                 // Also report `/` as `/rootfs`, the path that containerized exporters use and that dashboards expect.
-                let also = (system.path == "/").then_some("/rootfs");
-                let paths = [system.path.as_str()].into_iter().chain(also);
+                let alias = (system.path == "/").then_some("/rootfs");
+                let paths = [system.path.as_str()].into_iter().chain(alias);
                 paths.map(move |path| {
                     let labels = Labels::single("device", &system.device).with("fstype", &system.kind);
                     (labels.with("mountpoint", path), amount(system) as f64)
@@ -277,13 +278,13 @@ impl Machine {
             ("transmit", "outgoing", |device| &device.sent),
         ];
         for (direction, word, counts) in directions {
-            for (index, (count, what)) in NETDEV_COUNTERS.into_iter().enumerate() {
+            for (index, (count, description)) in NETDEV_COUNTERS.into_iter().enumerate() {
                 let samples = self
                     .devices
                     .iter()
                     .map(|device| (Labels::single("device", &device.name), counts(device)[index] as f64));
                 let name = format!("node_network_{direction}_{count}_total");
-                text.add(Kind::Counter, &name, &format!("{what}, {word}."), samples);
+                text.add(Kind::Counter, &name, &format!("{description}, {word}."), samples);
             }
         }
     }
@@ -296,7 +297,7 @@ impl Disk {
 }
 
 fn parse_numbers<'a>(fields: impl Iterator<Item = &'a str>) -> Vec<u64> {
-    fields.map_while(|word| word.parse().ok()).collect()
+    fields.map_while(|field| field.parse().ok()).collect()
 }
 
 /// The disks that have had I/O, excluding partitions, RAM disks and loop devices.

@@ -33,9 +33,9 @@ pub(super) fn add_usage(text: &mut TextEncoder, usage: &BTreeMap<String, pb::Nam
     }
 }
 
-pub(super) fn add_quotas(text: &mut TextEncoder, all: &[pb::NamespaceStatus]) {
+pub(super) fn add_quotas(text: &mut TextEncoder, namespaces: &[pb::NamespaceStatus]) {
     let (mut limits, mut usage) = (Vec::new(), Vec::new());
-    for (namespace, used) in all.iter().filter_map(|it| Some((it.namespace.as_ref()?, &it.used))) {
+    for (namespace, used) in namespaces.iter().filter_map(|it| Some((it.namespace.as_ref()?, &it.used))) {
         for (resource, limit) in &namespace.quota {
             let scale =
                 if QuotaResource::of(resource).is_some_and(QuotaResource::is_cpu) { 1e9 } else { 1.0 };

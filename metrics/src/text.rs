@@ -155,7 +155,7 @@ impl TextEncoder {
         if !self.subset.includes(name) || samples.peek().is_none() {
             return;
         }
-        let (family, word) = match (self.format, kind) {
+        let (family, type_name) = match (self.format, kind) {
             // In OpenMetrics, only the samples have the suffix.
             (Format::OpenMetrics, Kind::Counter) => (name.strip_suffix("_total").unwrap_or(name), "counter"),
             (Format::Prometheus, Kind::Counter) => (name, "counter"),
@@ -163,7 +163,7 @@ impl TextEncoder {
             (Format::OpenMetrics, Kind::Untyped) => (name, "unknown"),
             (Format::Prometheus, Kind::Untyped) => (name, "untyped"),
         };
-        let _ = write!(self.text, "# HELP {family} {help}\n# TYPE {family} {word}\n");
+        let _ = write!(self.text, "# HELP {family} {help}\n# TYPE {family} {type_name}\n");
         for (labels, value) in samples {
             let labels: &Labels = labels.borrow();
             if self.text.len() >= CHUNK_BYTES {
@@ -179,21 +179,26 @@ impl TextEncoder {
     }
 
     /// Adds a histogram. It is skipped if it has no series or was not requested.
-    pub(super) fn add_histogram(&mut self, name: &str, help: &str, all: impl IntoIterator<Item = Series>) {
-        let mut all = all.into_iter().peekable();
-        if !self.subset.includes(name) || all.peek().is_none() {
+    pub(super) fn add_histogram(
+        &mut self,
+        name: &str,
+        help: &str,
+        histograms: impl IntoIterator<Item = Series>,
+    ) {
+        let mut histograms = histograms.into_iter().peekable();
+        if !self.subset.includes(name) || histograms.peek().is_none() {
             return;
         }
         let _ = write!(self.text, "# HELP {name} {help}\n# TYPE {name} histogram\n");
-        for Series { labels, buckets: groups, count, sum } in all {
-            let mut below = 0;
+        for Series { labels, buckets: groups, count, sum } in histograms {
+            let mut cumulative = 0;
             let sums = groups.into_iter().map(|(bound, values)| {
-                below += values;
-                (bound.to_string(), below)
+                cumulative += values;
+                (bound.to_string(), cumulative)
             });
-            for (bound, below) in sums.chain([("+Inf".to_owned(), count)]) {
+            for (bound, cumulative) in sums.chain([("+Inf".to_owned(), count)]) {
                 let Labels(labels) = labels.clone().with("le", &bound);
-                let _ = writeln!(self.text, "{name}_bucket{{{labels}}} {below}");
+                let _ = writeln!(self.text, "{name}_bucket{{{labels}}} {cumulative}");
             }
             let Labels(labels) = labels;
             let _ = writeln!(self.text, "{name}_sum{{{labels}}} {sum}\n{name}_count{{{labels}}} {count}");

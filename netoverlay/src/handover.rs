@@ -30,9 +30,9 @@ impl Handover {
         Self { sockets: Mutex::new(sockets), stop }
     }
 
-    /// Takes the inherited socket for `what`, if any.
-    pub fn take<S: From<OwnedFd>>(&self, what: &str) -> Option<S> {
-        self.sockets.lock().unwrap_or_else(PoisonError::into_inner).remove(what).map(S::from)
+    /// Takes the inherited socket for `name`, if any.
+    pub fn take<S: From<OwnedFd>>(&self, name: &str) -> Option<S> {
+        self.sockets.lock().unwrap_or_else(PoisonError::into_inner).remove(name).map(S::from)
     }
 
     /// Hands `socket` over to the next overlay if the current overlay is shutting down.

@@ -225,8 +225,8 @@ impl Ingress {
         stop: CancellationToken,
     ) -> io::Result<()> {
         let address = SocketAddr::new(ip, published.port);
-        let left = format!("{address}/{}", published.protocol);
-        let Some(socket) = listen::open(address, published, self.handover.take(&left))? else {
+        let handover_name = format!("{address}/{}", published.protocol);
+        let Some(socket) = listen::open(address, published, self.handover.take(&handover_name))? else {
             return Ok(());
         };
         let serving = self.connection_tracker.clone();
@@ -239,7 +239,7 @@ impl Ingress {
                         self.accept_clients(&listener, port, stop.clone())
                     })
                     .await;
-                    self.handover.hand_over(left, &listener);
+                    self.handover.hand_over(handover_name, &listener);
                 });
             }
             Protocol::Udp => {
@@ -250,7 +250,7 @@ impl Ingress {
                         self.accept_datagrams(&udp_socket, port, stop.clone())
                     })
                     .await;
-                    self.handover.hand_over(left, &*udp_socket);
+                    self.handover.hand_over(handover_name, &*udp_socket);
                 });
             }
         }

@@ -268,32 +268,34 @@ impl Network {
     /// Attaches a container, or repairs its attachment. Attachments of other names are left alone. Packets
     /// that the container sends from another address are dropped.
     pub async fn attach(&self, sandbox: &Sandbox, attachment: &Attachment) -> Result<()> {
-        let (near, far) = (network_side_link(sandbox.id(), &attachment.link), attachment.link.as_str());
-        let there = sandbox.links();
-        let created = self.links.ensure_veth(&near, self.spec.mtu, far, there).await?;
-        self.links.set_proxy_arp(&near)?;
+        let (network_link, sandbox_link) =
+            (network_side_link(sandbox.id(), &attachment.link), attachment.link.as_str());
+        let sandbox_links = sandbox.links();
+        let created =
+            self.links.ensure_veth(&network_link, self.spec.mtu, sandbox_link, sandbox_links).await?;
+        self.links.set_proxy_arp(&network_link)?;
         // Strict reverse path filtering: the route back to the source must lead through this link.
-        self.netns.set_sysctls(&[(&format!("net/ipv4/conf/{near}/rp_filter"), "1")])?;
-        self.links.set_up(&near).await?;
+        self.netns.set_sysctls(&[(&format!("net/ipv4/conf/{network_link}/rp_filter"), "1")])?;
+        self.links.set_up(&network_link).await?;
         let address = IpAddr::V4(attachment.address);
         if !created {
-            self.forget_other_routes(&near, address).await?;
+            self.forget_other_routes(&network_link, address).await?;
         }
-        self.links.ensure_route(&Route::direct(address, 32, &near)).await?;
+        self.links.ensure_route(&Route::direct(address, 32, &network_link)).await?;
 
-        for (old, prefix_len) in there.addresses(far).await? {
+        for (old, prefix_len) in sandbox_links.addresses(sandbox_link).await? {
             if old.is_ipv4() && (old, prefix_len) != (address, self.spec.prefix_len) {
-                there.remove_address(far, old, prefix_len).await?;
+                sandbox_links.remove_address(sandbox_link, old, prefix_len).await?;
             }
         }
-        there.ensure_address(far, address, self.spec.prefix_len).await?;
+        sandbox_links.ensure_address(sandbox_link, address, self.spec.prefix_len).await?;
         // Larger packets only cost more. A kernel that does not know the setting works without it.
-        if let Err(error) = there.set_segments_max(far, segments_max(self.spec.mtu)).await {
+        if let Err(error) = sandbox_links.set_segments_max(sandbox_link, segments_max(self.spec.mtu)).await {
             tracing::debug!(%error, "cannot limit the size of GSO packets");
         }
-        there.set_up(far).await?;
+        sandbox_links.set_up(sandbox_link).await?;
         if attachment.default_route {
-            there.ensure_route(&Route::default_via(self.spec.gateway.into())).await?;
+            sandbox_links.ensure_route(&Route::default_via(self.spec.gateway.into())).await?;
         }
         Ok(())
     }
@@ -386,9 +388,13 @@ impl Network {
         opened.map_err(io::Error::other)?
     }
 
-    /// Nonblocking sockets bound to `own`, this node's own address on the network. Like a container's sockets, they can
+    /// Nonblocking sockets bound to `gateway_address`, this node's own address on the network. Like a container's sockets, they can
     /// reach containers on any node and do not depend on the daemon. Fails on a network that is local to this node.
-    pub fn gateway_sockets(&self, own: Ipv4Addr, count: usize) -> io::Result<Vec<std::net::TcpStream>> {
+    pub fn gateway_sockets(
+        &self,
+        gateway_address: Ipv4Addr,
+        count: usize,
+    ) -> io::Result<Vec<std::net::TcpStream>> {
         if !self.has_tun {
             return Err(io::ErrorKind::NetworkUnreachable.into());
         }
@@ -401,15 +407,15 @@ impl Network {
             socket.set_tcp_keepalive(&KEEPALIVE)?;
             // Makes the whole ephemeral port range available for each task.
             setsockopt(&socket, IpBindAddressNoPort, &true)?;
-            socket.bind(&SocketAddrV4::new(own, 0).into())?;
+            socket.bind(&SocketAddrV4::new(gateway_address, 0).into())?;
             io::Result::Ok(socket.into())
         };
         self.netns.run(|| (0..count).map(|_| open()).collect()).map_err(io::Error::other)?
     }
 
-    async fn forget_other_routes(&self, near: &str, address: IpAddr) -> Result<()> {
+    async fn forget_other_routes(&self, link_name: &str, address: IpAddr) -> Result<()> {
         for route in self.links.routes(false, Some(MAIN_TABLE)).await? {
-            if route.dev.as_deref() == Some(near) && route.destination != Some((address, 32)) {
+            if route.dev.as_deref() == Some(link_name) && route.destination != Some((address, 32)) {
                 self.links.remove_route(&route).await?;
             }
         }

@@ -233,7 +233,7 @@ impl Overlay {
         let (events, event_receiver) = mpsc::unbounded_channel();
         let (port_events, port_event_receiver) = mpsc::unbounded_channel();
         let networks = Arc::new(Networks::default());
-        let (ended, ended_receiver) = mpsc::channel(CALL_QUEUE_CAPACITY);
+        let (exit_sender, ended_receiver) = mpsc::channel(CALL_QUEUE_CAPACITY);
         let (arrived, arrived_receiver) = mpsc::channel(CALL_QUEUE_CAPACITY);
         let ports = Ports::new(Mutex::default());
         let ingress = Arc::new(Ingress {
@@ -250,11 +250,11 @@ impl Overlay {
             handover: handover.clone(),
             rotation: AtomicUsize::new(0),
             limit: ingress::IngressLimits::default(),
-            exit_reports: ended,
+            exit_reports: exit_sender,
         });
-        let (ready, begins) = oneshot::channel();
-        serving.spawn(ingress.clone().begin(begins, port_events, accept));
-        let seen = view_receiver.clone();
+        let (ready, ready_receiver) = oneshot::channel();
+        serving.spawn(ingress.clone().begin(ready_receiver, port_events, accept));
+        let current_view = view_receiver.clone();
         let resolver = Resolver {
             view: view_receiver,
             upstreams: config.upstreams,
@@ -309,7 +309,7 @@ impl Overlay {
             calls,
             mesh: mesh_handle,
             node: node_id,
-            view: seen,
+            view: current_view,
             closing,
             stop,
             tracker,
@@ -330,11 +330,11 @@ impl Overlay {
         self.listen
     }
 
-    /// Waits until the nodes that this node suspects differ from `known`, and returns them.
-    pub async fn wait_for_suspects_change(&self, known: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    /// Waits until the nodes that this node suspects differ from `previous`, and returns them.
+    pub async fn wait_for_suspects_change(&self, previous: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let mut view = self.view.clone();
         let changed =
-            view.wait_for(|view| *view.suspects != *known).await.map(|view| (*view.suspects).clone());
+            view.wait_for(|view| *view.suspects != *previous).await.map(|view| (*view.suspects).clone());
         match changed.ok() {
             Some(suspects) => suspects,
             None => std::future::pending().await,
@@ -484,12 +484,13 @@ impl Overlay {
             let view = self.view.borrow();
             let endpoints = &view.table.endpoints;
             let is_here = |node: &NodeId| *node == self.node;
-            let here: BTreeSet<NetworkId> = endpoints
+            let local_networks: BTreeSet<NetworkId> = endpoints
                 .iter()
                 .filter(|endpoint| is_here(&endpoint.node))
                 .map(|endpoint| endpoint.network)
                 .collect();
-            let shares = |endpoint: &&Endpoint| here.contains(&endpoint.network) && !is_here(&endpoint.node);
+            let shares =
+                |endpoint: &&Endpoint| local_networks.contains(&endpoint.network) && !is_here(&endpoint.node);
             endpoints.iter().filter(shares).map(|endpoint| endpoint.node.clone()).collect()
         };
         let mut barriers: JoinSet<bool> = peers
@@ -499,8 +500,8 @@ impl Overlay {
                 async move { mesh.flush_barrier(&peer).await }
             })
             .collect();
-        let all = async { while barriers.join_next().await.is_some() {} };
-        if tokio::time::timeout(time_limit, all).await.is_err() {
+        let join_all = async { while barriers.join_next().await.is_some() {} };
+        if tokio::time::timeout(time_limit, join_all).await.is_err() {
             tracing::debug!(
                 ?time_limit,
                 "timed out waiting for peers to confirm that their packets were delivered"

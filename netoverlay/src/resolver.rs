@@ -85,7 +85,7 @@ impl Resolver {
     ) -> io::Result<()> {
         let udp = Arc::new(UdpSocket::from_std(sockets.udp)?);
         let tcp = TcpListener::from_std(sockets.tcp)?;
-        let left = handover_names(container);
+        let socket_names = handover_names(container);
         let serving = Arc::new(DnsServer {
             resolver: self.clone(),
             networks,
@@ -102,8 +102,8 @@ impl Resolver {
                 () = serving.clone().serve_connections(&tcp) => {}
             }
             let handover = &serving.resolver.handover;
-            handover.hand_over(left.0, &*udp);
-            handover.hand_over(left.1, &tcp);
+            handover.hand_over(socket_names.0, &*udp);
+            handover.hand_over(socket_names.1, &tcp);
         });
         Ok(())
     }

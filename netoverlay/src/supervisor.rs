@@ -19,14 +19,14 @@ pub(crate) struct RestartDelay {
 }
 
 impl RestartDelay {
-    /// The delay before the next restart, after the component has run for `ran`.
-    pub(crate) fn next_delay(&mut self, ran: Duration) -> Duration {
-        if ran >= STABLE_PERIOD {
+    /// The delay before the next restart, after the component has run for `uptime`.
+    pub(crate) fn next_delay(&mut self, uptime: Duration) -> Duration {
+        if uptime >= STABLE_PERIOD {
             self.pause = Duration::ZERO;
         }
-        let pause = self.pause;
-        self.pause = (pause * 2).clamp(RESTART_DELAYS.0, RESTART_DELAYS.1);
-        pause
+        let delay = self.pause;
+        self.pause = (delay * 2).clamp(RESTART_DELAYS.0, RESTART_DELAYS.1);
+        delay
     }
 }
 
@@ -43,11 +43,11 @@ impl Supervised {
 
     /// Runs the component until it exits. Returns `true` if it panicked and should be restarted now.
     pub(crate) async fn run_catching_panic(&mut self, work: impl Future<Output = ()>) -> bool {
-        let began = Instant::now();
+        let started_at = Instant::now();
         if AssertUnwindSafe(work).catch_unwind().await.is_ok() {
             return false;
         }
-        let pause = self.restart_delay.next_delay(began.elapsed());
+        let pause = self.restart_delay.next_delay(started_at.elapsed());
         tracing::error!(part = self.name, ?pause, "an overlay component panicked; restarting it");
         tokio::time::sleep(pause).await;
         true

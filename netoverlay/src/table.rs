@@ -445,16 +445,18 @@ pub enum InvalidTable {
 impl Table {
     /// Checks that all references resolve, that no address has two owners, and that every address is in its subnet.
     pub fn check(&self) -> Result<(), InvalidTable> {
-        let twice = |fresh: bool, what: &dyn Fn() -> String| {
-            if fresh { Ok(()) } else { Err(InvalidTable::Twice { what: what() }) }
+        let ensure_unique = |fresh: bool, describe: &dyn Fn() -> String| {
+            if fresh { Ok(()) } else { Err(InvalidTable::Twice { what: describe() }) }
         };
         let mut nodes = BTreeSet::new();
         for node in &self.nodes {
-            twice(nodes.insert(&node.id), &|| format!("node {}", node.id))?;
+            ensure_unique(nodes.insert(&node.id), &|| format!("node {}", node.id))?;
         }
         let mut networks = BTreeMap::new();
         for network in &self.networks {
-            twice(networks.insert(network.id, network).is_none(), &|| format!("network {}", network.id))?;
+            ensure_unique(networks.insert(network.id, network).is_none(), &|| {
+                format!("network {}", network.id)
+            })?;
         }
         let check_address = |network: NetworkId, address: Ipv4Addr| match networks.get(&network) {
             None => Err(InvalidTable::Missing { what: format!("network {network}") }),
@@ -471,7 +473,7 @@ impl Table {
             if !nodes.contains(&endpoint.node) {
                 return Err(InvalidTable::Missing { what: format!("node {}", endpoint.node) });
             }
-            twice(addresses.insert((endpoint.network, endpoint.address)), &|| {
+            ensure_unique(addresses.insert((endpoint.network, endpoint.address)), &|| {
                 format!("address {} of network {}", endpoint.address, endpoint.network)
             })?;
         }
@@ -482,14 +484,14 @@ impl Table {
                 if ports.is_some() && !shared.insert((service.network, vip, service.endpoint_at(vip))) {
                     continue;
                 }
-                twice(addresses.insert((service.network, vip)), &|| {
+                ensure_unique(addresses.insert((service.network, vip)), &|| {
                     format!("address {vip} of network {}", service.network)
                 })?;
             }
         }
         let mut ports = BTreeSet::new();
         for port in &self.ports {
-            twice(ports.insert((port.protocol, port.binding())), &|| {
+            ensure_unique(ports.insert((port.protocol, port.binding())), &|| {
                 format!("port {}/{}", port.port, port.protocol)
             })?;
         }

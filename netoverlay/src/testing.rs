@@ -71,16 +71,16 @@ impl TestCa {
         &self,
         id: fn(String) -> T,
     ) -> impl Fn(&[CertificateDer<'_>]) -> Option<T> + Send + Sync + 'static + use<T> {
-        let known = self.known.clone();
-        move |chain| known.lock().unwrap().get(&chain.first()?.to_vec()).cloned().map(id)
+        let identities = self.known.clone();
+        move |chain| identities.lock().unwrap().get(&chain.first()?.to_vec()).cloned().map(id)
     }
 }
 
-/// Polls `done` until it returns true, for at most ten seconds.
-pub async fn eventually(what: &str, mut done: impl AsyncFnMut() -> bool) {
+/// Polls `condition` until it returns true, for at most ten seconds.
+pub async fn eventually(description: &str, mut condition: impl AsyncFnMut() -> bool) {
     let start = Instant::now();
-    while !done().await {
-        assert!(start.elapsed() < Duration::from_secs(10), "never happened: {what}");
+    while !condition().await {
+        assert!(start.elapsed() < Duration::from_secs(10), "never happened: {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -51,10 +51,14 @@ pub(crate) fn linked_crates(target: Target) -> Result<Vec<Crate>> {
     let tree = command_output(tree.args(["--edges", "normal,no-proc-macro", "--prefix", "depth"]))?;
     let metadata = ["metadata", "--locked", "--format-version", "1", "--filter-platform", &triple];
     let metadata: Metadata = serde_json::from_str(&command_output(cargo().args(metadata))?)?;
-    let mut known: BTreeMap<CrateId, Crate> =
-        metadata.packages.into_iter().map(|one| ((one.name.clone(), one.version.clone()), one)).collect();
+    let mut crates_by_id: BTreeMap<CrateId, Crate> = metadata
+        .packages
+        .into_iter()
+        .map(|package| ((package.name.clone(), package.version.clone()), package))
+        .collect();
     let describe = |(id, depends_on): (CrateId, _)| {
-        let found = known.remove(&id).with_context(|| format!("cargo metadata does not list {id:?}"))?;
+        let found =
+            crates_by_id.remove(&id).with_context(|| format!("cargo metadata does not list {id:?}"))?;
         Ok(Crate { depends_on, ..found })
     };
     parse_tree(&tree)?.into_iter().map(describe).collect()

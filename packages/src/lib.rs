@@ -108,7 +108,9 @@ fn install_under(prefix: &str, files: &[Entry]) -> Vec<Entry> {
 /// Lists this version's files in `directory`, in the format of `sha256sum`.
 fn checksums(directory: &Path) -> Result<String> {
     let releases = Target::ALL.map(|target| Release::new(target, directory));
-    let files = releases.iter().flat_map(|all| [&all.deb, &all.tarball, &all.sbom, &all.installer]);
+    let files = releases
+        .iter()
+        .flat_map(|release| [&release.deb, &release.tarball, &release.sbom, &release.installer]);
     let mut files: Vec<_> = files.filter(|file| file.exists()).collect();
     files.sort();
     files.dedup();

@@ -50,16 +50,16 @@ pub(crate) fn render(crates: &[Crate], toolchain: &Toolchain) -> Result<String> 
 
     // Most crates share a few long texts, so each text is printed once.
     let mut printed = HashMap::<String, String>::new();
-    for one in crates.iter().filter(|one| one.is_third_party()) {
-        let title = format!("{} {}", one.name, one.version);
+    for package in crates.iter().filter(|package| package.is_third_party()) {
+        let title = format!("{} {}", package.name, package.version);
         write_heading(&mut out, &title);
-        writeln!(out, "License: {}", one.license()?)?;
-        if !one.authors.is_empty() {
-            writeln!(out, "Authors: {}", one.authors.join(", "))?;
+        writeln!(out, "License: {}", package.license()?)?;
+        if !package.authors.is_empty() {
+            writeln!(out, "Authors: {}", package.authors.join(", "))?;
         }
-        let repository = one.repository.as_ref().map(|url| format!(", {url}")).unwrap_or_default();
+        let repository = package.repository.as_ref().map(|url| format!(", {url}")).unwrap_or_default();
         writeln!(out, "Source code: the crate {title} on crates.io{repository}")?;
-        for (name, path) in license_files(one, toolchain)? {
+        for (name, path) in license_files(package, toolchain)? {
             let text = read_text(&path)?;
             if let Some(first) = printed.get(&text) {
                 write!(out, "\n--- {name}: the same as {first} above ---\n")?;
@@ -89,8 +89,8 @@ fn read_text(path: &Path) -> Result<String> {
 
 /// A crate's license files with their names, including those of C libraries that it bundles. For a crate that ships
 /// none, these are the standard texts of the licenses that it declares.
-fn license_files(one: &Crate, toolchain: &Toolchain) -> Result<Vec<(String, PathBuf)>> {
-    let root = one.manifest_path.parent().context("a manifest has a directory")?;
+fn license_files(package: &Crate, toolchain: &Toolchain) -> Result<Vec<(String, PathBuf)>> {
+    let root = package.manifest_path.parent().context("a manifest has a directory")?;
     let mut files = Vec::new();
     for path in files_under(root)? {
         let relative = path.strip_prefix(root)?;
@@ -99,7 +99,7 @@ fn license_files(one: &Crate, toolchain: &Toolchain) -> Result<Vec<(String, Path
         }
     }
     if files.is_empty() {
-        for id in one.license()?.split([' ', '(', ')']) {
+        for id in package.license()?.split([' ', '(', ')']) {
             let path = toolchain.rust_docs.join(format!("licenses/{id}.txt"));
             files.extend(path.exists().then(|| (format!("{id} (standard text)"), path)));
         }
@@ -107,8 +107,8 @@ fn license_files(one: &Crate, toolchain: &Toolchain) -> Result<Vec<(String, Path
     ensure!(
         !files.is_empty(),
         "{} {} has no license file; ask its authors to ship one",
-        one.name,
-        one.version
+        package.name,
+        package.version
     );
     files.sort();
     Ok(files)

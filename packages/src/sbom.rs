@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 pub(crate) fn render(commit: &str, sha256: &str, crates: &[Crate], toolchain: &Toolchain) -> Result<String> {
-    let top = crates.iter().find(|one| one.name == "rswarm").context("cargo does not list rswarm")?;
+    let top = crates.iter().find(|package| package.name == "rswarm").context("cargo does not list rswarm")?;
     let mut application = crate_component(top)?;
     application["type"] = "application".into();
     application["hashes"] = json!([{ "alg": "SHA-256", "content": sha256 }]);
@@ -22,15 +22,16 @@ pub(crate) fn render(commit: &str, sha256: &str, crates: &[Crate], toolchain: &T
     let runtime = [glibc, component("rust-std", &toolchain.rust_version, "MIT OR Apache-2.0")];
 
     let (mut components, mut dependencies) = (runtime.to_vec(), Vec::new());
-    for one in crates {
+    for package in crates {
         let mut depends_on: Vec<Value> =
-            one.depends_on.iter().map(|(name, version)| bom_ref(name, version).into()).collect();
-        if one.name == top.name {
+            package.depends_on.iter().map(|(name, version)| bom_ref(name, version).into()).collect();
+        if package.name == top.name {
             depends_on.extend(runtime.iter().map(|library| library["bom-ref"].clone()));
         } else {
-            components.push(crate_component(one)?);
+            components.push(crate_component(package)?);
         }
-        dependencies.push(json!({ "ref": bom_ref(&one.name, &one.version), "dependsOn": depends_on }));
+        dependencies
+            .push(json!({ "ref": bom_ref(&package.name, &package.version), "dependsOn": depends_on }));
     }
     let bom = json!({
         "bomFormat": "CycloneDX",
@@ -43,13 +44,14 @@ pub(crate) fn render(commit: &str, sha256: &str, crates: &[Crate], toolchain: &T
     Ok(format!("{bom:#}\n"))
 }
 
-fn crate_component(one: &Crate) -> Result<Value> {
-    let mut component = component(&one.name, &one.version, &one.license()?);
+fn crate_component(package: &Crate) -> Result<Value> {
+    let mut component = component(&package.name, &package.version, &package.license()?);
     // A package URL of type `cargo` refers to crates.io, where this repository's crates are not published.
-    if one.is_third_party() {
-        component["purl"] = format!("pkg:cargo/{}@{}", one.name, one.version.replace('+', "%2B")).into();
+    if package.is_third_party() {
+        component["purl"] =
+            format!("pkg:cargo/{}@{}", package.name, package.version.replace('+', "%2B")).into();
     }
-    if let Some(url) = &one.repository {
+    if let Some(url) = &package.repository {
         component["externalReferences"] = json!([{ "type": "vcs", "url": url }]);
     }
     Ok(component)

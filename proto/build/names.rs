@@ -165,11 +165,11 @@ pub fn generate(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn Error
     Ok(format!("{constants}/// All RPCs.\npub static METHODS: &[Method] = &[\n{methods}];\n"))
 }
 
-fn collect<'a>(all: &mut Messages<'a>, prefix: &str, messages: &'a [DescriptorProto]) {
+fn collect<'a>(by_name: &mut Messages<'a>, prefix: &str, messages: &'a [DescriptorProto]) {
     for message in messages {
         let name = format!("{prefix}{}", message.name());
-        collect(all, &format!("{name}."), &message.nested_type);
-        all.insert(name, message);
+        collect(by_name, &format!("{name}."), &message.nested_type);
+        by_name.insert(name, message);
     }
 }
 

@@ -13,13 +13,13 @@ pub fn encode_base36(bytes: &[u8], width: usize) -> String {
     let mut number = bytes.to_vec();
     let mut digits = vec![b'0'; width];
     for digit in digits.iter_mut().rev() {
-        let mut rest = 0u32;
+        let mut remainder = 0u32;
         for byte in &mut number {
-            let value = rest << 8 | u32::from(*byte);
+            let value = remainder << 8 | u32::from(*byte);
             *byte = (value / 36) as u8;
-            rest = value % 36;
+            remainder = value % 36;
         }
-        *digit = b"0123456789abcdefghijklmnopqrstuvwxyz"[rest as usize];
+        *digit = b"0123456789abcdefghijklmnopqrstuvwxyz"[remainder as usize];
     }
     String::from_utf8(digits).expect("digits are ASCII")
 }

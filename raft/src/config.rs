@@ -117,26 +117,26 @@ impl Config {
     }
 
     pub(crate) fn to_openraft(&self) -> Result<openraft::Config, OpenError> {
-        let wrong = |what: String| Err(OpenError::Config(what));
+        let invalid = |reason: String| Err(OpenError::Config(reason));
         if self.heartbeat_interval < Duration::from_millis(10)
             || self.heartbeat_interval * 2 > self.election_min
         {
-            return wrong(format!(
+            return invalid(format!(
                 "heartbeat is {:?}; it must be at least 10 ms and at most half of election_min, {:?}",
                 self.heartbeat_interval, self.election_min
             ));
         }
         if self.election_min >= self.election_max {
-            return wrong(format!(
+            return invalid(format!(
                 "election_min, {:?}, must be less than election_max, {:?}",
                 self.election_min, self.election_max
             ));
         }
         if !(64 << 10..=1 << 30).contains(&self.segment_bytes) {
-            return wrong(format!("segment_bytes is {}; it must be 64 KiB to 1 GiB", self.segment_bytes));
+            return invalid(format!("segment_bytes is {}; it must be 64 KiB to 1 GiB", self.segment_bytes));
         }
         if self.snapshot_after_entries == 0 || self.proposals_max == 0 {
-            return wrong("snapshot_after_entries and proposals_max must not be 0".into());
+            return invalid("snapshot_after_entries and proposals_max must not be 0".into());
         }
         let election_max = millis(self.election_max);
         let config = openraft::Config {

@@ -38,19 +38,20 @@ const SPEEDUP_MIN: u32 = 4;
 /// Minimum time as leader before transferring leadership because of a slow disk.
 const TENURE_MIN: Duration = Duration::from_secs(10);
 
-/// Chooses the manager to transfer leadership to. `led` is the time spent as leader, and `others` are the responsive
+/// Chooses the manager to transfer leadership to. `tenure` is the time spent as leader, and `peer_disks` are the responsive
 /// voters. To avoid a transfer back, the successor's disk must have space, must not be stalled, and must be much faster
 /// if speed is the reason.
 pub(crate) fn choose_successor(
-    mine: DiskStatus,
-    others: &BTreeMap<RaftId, DiskStatus>,
-    led: Duration,
+    local_disk: DiskStatus,
+    peer_disks: &BTreeMap<RaftId, DiskStatus>,
+    tenure: Duration,
 ) -> Option<RaftId> {
-    let able = others.iter().filter(|(_, disk)| !disk.full && disk.current_sync < STALL_THRESHOLD / 2);
-    let (best, disk) = able.min_by_key(|(_, disk)| disk.median_sync)?;
-    let much_faster = disk.median_sync * SPEEDUP_MIN <= mine.median_sync;
-    let slow = mine.median_sync >= SLOW_SYNC_THRESHOLD && much_faster && led >= TENURE_MIN;
-    (mine.full || mine.current_sync >= STALL_THRESHOLD || slow).then_some(*best)
+    let eligible =
+        peer_disks.iter().filter(|(_, disk)| !disk.full && disk.current_sync < STALL_THRESHOLD / 2);
+    let (best, disk) = eligible.min_by_key(|(_, disk)| disk.median_sync)?;
+    let much_faster = disk.median_sync * SPEEDUP_MIN <= local_disk.median_sync;
+    let slow = local_disk.median_sync >= SLOW_SYNC_THRESHOLD && much_faster && tenure >= TENURE_MIN;
+    (local_disk.full || local_disk.current_sync >= STALL_THRESHOLD || slow).then_some(*best)
 }
 
 /// Number of syncs from which the median is computed.

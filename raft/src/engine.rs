@@ -65,10 +65,10 @@ impl Core {
     pub(crate) async fn wait(
         &self,
         max_wait: Duration,
-        wanted: impl FnMut(&Status) -> bool,
+        predicate: impl FnMut(&Status) -> bool,
     ) -> Option<Status> {
         let mut status = self.status.clone();
-        let found = timeout(max_wait, status.wait_for(wanted)).await.ok()?.ok()?;
+        let found = timeout(max_wait, status.wait_for(predicate)).await.ok()?.ok()?;
         Some(found.clone())
     }
 
@@ -88,8 +88,8 @@ impl Core {
         };
         let mut write = std::pin::pin!(self.raft.client_write(Command(command)));
         let written = loop {
-            let pause = deadline.min(Instant::now() + self.config.election_max);
-            match tokio::time::timeout_at(pause, &mut write).await {
+            let retry_at = deadline.min(Instant::now() + self.config.election_max);
+            match tokio::time::timeout_at(retry_at, &mut write).await {
                 Ok(written) => break written,
                 Err(_) if Instant::now() >= deadline => {
                     let max_wait = self.config.request_timeout;
@@ -152,9 +152,9 @@ impl Core {
     fn quorum_is_lost(&self) -> bool {
         let metrics = self.raft.metrics().current();
         let max_wait = self.config.quorum_timeout();
-        let silent = metrics.last_quorum_acked.is_some_and(|at| at.elapsed() > max_wait);
+        let is_ack_overdue = metrics.last_quorum_acked.is_some_and(|at| at.elapsed() > max_wait);
         // A single voter is its own quorum, however slow its disk is.
-        silent && metrics.state.is_leader() && metrics.membership_config.voter_ids().count() > 1
+        is_ack_overdue && metrics.state.is_leader() && metrics.membership_config.voter_ids().count() > 1
     }
 
     /// The error for a proposal when the log has stopped. If the log stopped first, nothing was proposed; otherwise the
@@ -168,11 +168,11 @@ impl Core {
 
     /// The leader to which openraft redirects a request; `None` if this manager is the leader but has no quorum.
     pub(crate) fn redirect_target(&self, forward: &ForwardToLeader<Types>) -> Option<Option<Member>> {
-        let me = self.config.id;
+        let local_id = self.config.id;
         match (&forward.leader_id, &forward.leader_node) {
-            (Some(id), Some(contact)) if *id != me.0 => Some(Some(Member::new(*id, contact))),
+            (Some(id), Some(contact)) if *id != local_id.0 => Some(Some(Member::new(*id, contact))),
             _ if forward.reason == ForwardReason::LeaseExpired => None,
-            _ => Some(self.status.borrow().leader.clone().filter(|leader| leader.id != me)),
+            _ => Some(self.status.borrow().leader.clone().filter(|leader| leader.id != local_id)),
         }
     }
 
@@ -196,9 +196,10 @@ impl Core {
         let triggered = self.raft.trigger().transfer_leader(to.0).await;
         triggered.map_err(|error| TransferError::Stopped(error.to_string()))?;
         let max_wait = self.config.quorum_timeout();
-        let me = self.config.id;
-        let others = |status: &Status| status.leader.as_ref().is_some_and(|leader| leader.id != me);
-        let status = self.wait(max_wait, others).await;
+        let local_id = self.config.id;
+        let has_other_leader =
+            |status: &Status| status.leader.as_ref().is_some_and(|leader| leader.id != local_id);
+        let status = self.wait(max_wait, has_other_leader).await;
         status.and_then(|status| status.leader).ok_or(TransferError::TimedOut(max_wait))
     }
 
@@ -216,11 +217,11 @@ impl Core {
 
     /// Waits for members to respond, since openraft forgets their last responses at each change of
     /// membership.
-    pub(crate) async fn wait_for_acks(&self, enough: impl Fn(&Metrics) -> bool) -> bool {
+    pub(crate) async fn wait_for_acks(&self, has_enough_acks: impl Fn(&Metrics) -> bool) -> bool {
         let deadline = Instant::now() + self.config.election_max + self.config.heartbeat_interval;
         let mut metrics = self.raft.metrics();
         loop {
-            if enough(&metrics.current()) {
+            if has_enough_acks(&metrics.current()) {
                 return true;
             }
             if !matches!(tokio::time::timeout_at(deadline, metrics.wait_for_change()).await, Ok(true)) {

@@ -23,7 +23,11 @@ use crate::{ClusterEpoch, Config, Member, OpenError};
 ///
 /// # Errors
 /// See [`OpenError`]; [`OpenError::Empty`] if this manager never had the cluster's state.
-pub fn force_new_cluster(config: &Config, me: &Member, tail: u32) -> Result<ClusterEpoch, OpenError> {
+pub fn force_new_cluster(
+    config: &Config,
+    local_member: &Member,
+    tail: u32,
+) -> Result<ClusterEpoch, OpenError> {
     let start = |reason: String| OpenError::Start { dir: config.dir.clone(), reason };
     let identity = Identity { cluster: config.cluster, id: config.id };
     let dir = Arc::new(Dir::open(&config.dir, identity, config.wrapping_key.as_ref())?);
@@ -36,9 +40,9 @@ pub fn force_new_cluster(config: &Config, me: &Member, tail: u32) -> Result<Clus
     };
 
     let term = recovered.vote.map_or(0, |vote| vote.leader_id.term).max(last.leader_id.term) + 1;
-    let vote = Vote::new(term, me.id.0);
-    let members = BTreeMap::from([(me.id.0, me.contact())]);
-    let membership = Membership::new(vec![BTreeSet::from([me.id.0])], members)
+    let vote = Vote::new(term, local_member.id.0);
+    let members = BTreeMap::from([(local_member.id.0, local_member.contact())]);
+    let membership = Membership::new(vec![BTreeSet::from([local_member.id.0])], members)
         .map_err(|error| start(error.to_string()))?;
     let log_id = LogId { leader_id: vote.leader_id, index: last.index + 1 };
     let entry = Entry { log_id, payload: Payload::Membership(membership) };

@@ -17,7 +17,7 @@ use crate::{Config, Frozen, Member, OpenError};
 const TERM: u64 = 1;
 
 /// Creates a log in [`Config::dir`], where none may exist. Its first `index` entries are already compacted
-/// into `state`, and `me` is the only member. Its cluster epoch is [`Config::epoch`]. Blocks.
+/// into `state`, and `local_member` is the only member. Its cluster epoch is [`Config::epoch`]. Blocks.
 ///
 /// A crash can leave a partial log, which must be removed with [`crate::wipe`]. The caller should therefore record that
 /// the log exists only after this function returns.
@@ -26,7 +26,7 @@ const TERM: u64 = 1;
 /// See [`OpenError`]; [`OpenError::Start`] if a log exists there.
 pub fn create_from_backup(
     config: &Config,
-    me: &Member,
+    local_member: &Member,
     index: u64,
     state: Box<dyn Frozen>,
 ) -> Result<(), OpenError> {
@@ -40,10 +40,10 @@ pub fn create_from_backup(
         Identity { cluster: config.cluster, id: config.id },
         config.wrapping_key.as_ref(),
     )?);
-    let leader_id = LeaderId { term: TERM, node_id: me.id.0 };
+    let leader_id = LeaderId { term: TERM, node_id: local_member.id.0 };
     let last = LogId { leader_id, index };
-    let members = BTreeMap::from([(me.id.0, me.contact())]);
-    let membership = Membership::new(vec![BTreeSet::from([me.id.0])], members)
+    let members = BTreeMap::from([(local_member.id.0, local_member.contact())]);
+    let membership = Membership::new(vec![BTreeSet::from([local_member.id.0])], members)
         .map_err(|error| start(error.to_string()))?;
     let last_membership = StoredMembership::new(Some(last), membership);
 
@@ -58,7 +58,7 @@ pub fn create_from_backup(
     write().map_err(io)?;
 
     let (wal, _) = open_wal(&dir, config)?;
-    let written = write_and_sync(&wal, |done| Op::Vote { vote: Vote::new(TERM, me.id.0), done })
+    let written = write_and_sync(&wal, |done| Op::Vote { vote: Vote::new(TERM, local_member.id.0), done })
         .and_then(|()| check_failpoint("begin.purge"))
         .and_then(|()| write_and_sync(&wal, |done| Op::Purge { upto: last, done }))
         .and_then(|()| check_failpoint("begun"));
@@ -70,6 +70,6 @@ pub fn create_from_backup(
 fn write_and_sync(wal: &Wal, op: impl FnOnce(Completion) -> Op) -> std::io::Result<()> {
     let (done, completion) = oneshot::channel();
     wal.push(op(Completion::Notify(done)));
-    let ended = || std::io::Error::other("the WAL writer stopped unexpectedly");
-    completion.blocking_recv().unwrap_or_else(|_| Err(ended()))
+    let writer_stopped = || std::io::Error::other("the WAL writer stopped unexpectedly");
+    completion.blocking_recv().unwrap_or_else(|_| Err(writer_stopped()))
 }

@@ -22,10 +22,11 @@ pub fn frame(bytes: &[u8]) {
         cluster: ClusterTag(envelope.cluster),
         epoch: ClusterEpoch(envelope.epoch.max(ClusterEpoch::FIRST.0)),
     };
-    let me = RaftId(envelope.to);
-    let Ok((from, body)) = wire::open(identity, me, frame) else { return };
-    let again = wire::open(identity, me, wire::encode_envelope(identity, from, me, body.clone()));
-    assert_eq!(again, Ok((from, body.clone())), "the frame does not round-trip");
+    let local_id = RaftId(envelope.to);
+    let Ok((from, body)) = wire::open(identity, local_id, frame) else { return };
+    let round_tripped =
+        wire::open(identity, local_id, wire::encode_envelope(identity, from, local_id, body.clone()));
+    assert_eq!(round_tripped, Ok((from, body.clone())), "the frame does not round-trip");
     wire::convert_to_openraft(body);
 }
 
@@ -46,8 +47,8 @@ pub fn log(dir: &Path, bytes: &[u8]) {
 /// metadata.
 pub fn snapshot(dir: &Path, bytes: &[u8]) {
     if let Ok(Ok(meta)) = SnapshotMetaPb::decode(bytes).map(SnapshotMeta::try_from) {
-        let back = SnapshotMeta::try_from(SnapshotMetaPb::from(&meta));
-        assert_eq!(back.ok(), Some(meta), "the snapshot metadata does not round-trip");
+        let round_tripped = SnapshotMeta::try_from(SnapshotMetaPb::from(&meta));
+        assert_eq!(round_tripped.ok(), Some(meta), "the snapshot metadata does not round-trip");
     }
     let identity = Identity { cluster: ClusterTag(7), id: RaftId(1) };
     let path = dir.join("0000000000000001-0000000000000001.snapshot");

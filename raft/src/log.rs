@@ -127,10 +127,10 @@ impl Log {
             }
         };
 
-        let me = config.id.0;
-        let alone =
-            raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([me]));
-        if alone.await.unwrap_or(false) && raft.trigger().elect(false).await.is_ok() {
+        let local_id = config.id.0;
+        let is_sole_voter =
+            raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([local_id]));
+        if is_sole_voter.await.unwrap_or(false) && raft.trigger().elect(false).await.is_ok() {
             tracing::debug!("starting an election immediately as the only voter");
         }
 
@@ -179,13 +179,16 @@ impl Log {
     ///
     /// # Errors
     /// [`OpenError::Start`] if the manager does not become leader.
-    pub async fn bootstrap(&self, me: Member) -> Result<(), OpenError> {
+    pub async fn bootstrap(&self, local_member: Member) -> Result<(), OpenError> {
         let core = &self.0.core;
         let failed = |reason: String| OpenError::Start { dir: core.config.dir.clone(), reason };
-        if me.id != core.config.id {
-            return Err(failed(format!("the log belongs to manager {}, not {}", core.config.id, me.id)));
+        if local_member.id != core.config.id {
+            return Err(failed(format!(
+                "the log belongs to manager {}, not {}",
+                core.config.id, local_member.id
+            )));
         }
-        let members = BTreeMap::from([(me.id.0, me.contact())]);
+        let members = BTreeMap::from([(local_member.id.0, local_member.contact())]);
         match core.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(error) => return Err(failed(error.to_string())),
@@ -234,8 +237,9 @@ impl Log {
     /// When this member last received a message from member `id`. Followers only hear from each other while there is
     /// no leader.
     pub fn last_contact(&self, id: RaftId) -> Option<std::time::Instant> {
-        let seen = self.0.core.context.last_seen.lock().expect("nothing panics while it holds this lock");
-        seen.get(&id).copied()
+        let last_seen =
+            self.0.core.context.last_seen.lock().expect("nothing panics while it holds this lock");
+        last_seen.get(&id).copied()
     }
 
     /// The state of the disk that holds this log.
@@ -253,9 +257,9 @@ impl Log {
         self.0.core.context.full_members(self.status().is_leader())
     }
 
-    /// Waits until the status satisfies `wanted`, and returns it; `None` after `max_wait`.
-    pub async fn wait(&self, max_wait: Duration, wanted: impl FnMut(&Status) -> bool) -> Option<Status> {
-        self.0.core.wait(max_wait, wanted).await
+    /// Waits until the status satisfies `predicate`, and returns it; `None` after `max_wait`.
+    pub async fn wait(&self, max_wait: Duration, predicate: impl FnMut(&Status) -> bool) -> Option<Status> {
+        self.0.core.wait(max_wait, predicate).await
     }
 
     /// Total payload of the entries held in memory, in bytes.
@@ -274,10 +278,10 @@ impl Log {
     }
 
     /// Makes `member` a voter or a learner, and returns once the change is committed. A new voter must catch up with
-    /// the log before the `within` timeout, or it is removed again. For an existing member, this changes the address
+    /// the log before the `max_wait` timeout, or it is removed again. For an existing member, this changes the address
     /// or role, and a timeout does not remove the member. Works on any member, by forwarding to the leader.
-    pub async fn add(&self, member: Member, role: MemberRole, within: Duration) -> Result<(), ChangeError> {
-        self.0.core.add(member, role, within).await
+    pub async fn add(&self, member: Member, role: MemberRole, max_wait: Duration) -> Result<(), ChangeError> {
+        self.0.core.add(member, role, max_wait).await
     }
 
     /// Removes a member, and returns once that is committed. The leader hands over before it is removed
@@ -350,11 +354,11 @@ async fn step_down_on_bad_disk(core: Arc<Core>) {
     loop {
         let Ok(term) = status.wait_for(Status::is_leader).await.map(|status| status.term) else { return };
         let since = Instant::now();
-        let left = |status: &Status| !status.is_leader() || status.term != term;
-        let pause = 2 * core.config.heartbeat_interval;
-        while timeout(pause, status.wait_for(left)).await.map(drop).is_err() {
-            let (mine, others) = (core.disk_status(), core.disks_of_voters());
-            let Some(to) = disk::choose_successor(mine, &others, since.elapsed()) else { continue };
+        let has_stepped_down = |status: &Status| !status.is_leader() || status.term != term;
+        let interval = 2 * core.config.heartbeat_interval;
+        while timeout(interval, status.wait_for(has_stepped_down)).await.map(drop).is_err() {
+            let (mine, peer_disks) = (core.disk_status(), core.disks_of_voters());
+            let Some(to) = disk::choose_successor(mine, &peer_disks, since.elapsed()) else { continue };
             tracing::warn!(%to, ?mine, "transferring leadership because the disk is full or slow");
             if let Err(error) = core.transfer_leadership(Some(to)).await {
                 tracing::warn!(%error, "cannot transfer leadership");

@@ -71,18 +71,18 @@ impl MatchIndexProbe {
             AppendEntriesResponse::HigherVote(vote) => Some(StreamAppendError::HigherVote(vote)),
             AppendEntriesResponse::Conflict => None,
             AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
-                let known = self.probed?;
-                self.known_match = Some(known);
+                let probed = self.probed?;
+                self.known_match = Some(probed);
                 let index = self.matched.load(Ordering::Relaxed) + 1;
-                Some(StreamAppendError::Conflict(LogId { index, ..known }))
+                Some(StreamAppendError::Conflict(LogId { index, ..probed }))
             }
         }
     }
 }
 
 /// Removes the entries that the follower already has.
-pub(crate) fn trim_matched_entries(mut request: AppendRequest, known: Option<LogId>) -> AppendRequest {
-    let count = request.entries.partition_point(|entry| Some(entry.log_id) <= known);
+pub(crate) fn trim_matched_entries(mut request: AppendRequest, known_match: Option<LogId>) -> AppendRequest {
+    let count = request.entries.partition_point(|entry| Some(entry.log_id) <= known_match);
     if let Some(last) = request.entries.drain(..count).next_back() {
         request.prev_log_id = Some(last.log_id);
     }

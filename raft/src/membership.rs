@@ -49,8 +49,8 @@ pub(crate) async fn finish_changes(core: Arc<Core>) {
             let _guard = core.membership_lock.lock().await;
             if unfinished(&core.status.borrow()) {
                 tracing::info!("completing a membership change that a previous leader started");
-                let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
-                if let Err(error) = core.raft.change_membership(nothing, false).await {
+                let empty_change = ChangeMembers::AddVoterIds(BTreeSet::new());
+                if let Err(error) = core.raft.change_membership(empty_change, false).await {
                     tracing::warn!(%error, "cannot complete the membership change yet");
                 }
             }
@@ -69,13 +69,13 @@ impl Core {
         &self,
         member: Member,
         role: MemberRole,
-        within: Duration,
+        max_wait: Duration,
     ) -> Result<(), ChangeError> {
         let is_valid = |text: &str| (1..=255).contains(&text.len());
         if !is_valid(&member.addr) || !is_valid(&member.node) {
             return Err(ChangeError::BadMember);
         }
-        let what = match role {
+        let operation = match role {
             MemberRole::Voter => MAKE_VOTER,
             MemberRole::Learner => MAKE_LEARNER,
         };
@@ -83,8 +83,8 @@ impl Core {
             id: member.id.0,
             addr: member.addr,
             node: member.node,
-            action: what,
-            within_ms: millis(within),
+            action: operation,
+            within_ms: millis(max_wait),
         })
         .await
     }
@@ -102,8 +102,9 @@ impl Core {
         let deadline = Instant::now() + Duration::from_millis(change.within_ms.min(1 << 32));
         let mut error = ChangeError::NotLeader { leader: None };
         for _ in 0..4 {
-            let known = |status: &Status| status.leader.is_some() || status.fatal_error.is_some();
-            let status = self.wait(4 * self.config.election_max, known).await;
+            let has_leader_or_error =
+                |status: &Status| status.leader.is_some() || status.fatal_error.is_some();
+            let status = self.wait(4 * self.config.election_max, has_leader_or_error).await;
             let status = status.ok_or(ChangeError::NotLeader { leader: None })?;
             if let Some(reason) = status.fatal_error {
                 return Err(ChangeError::Stopped(reason));
@@ -129,11 +130,11 @@ impl Core {
         leader: &Member,
         deadline: Instant,
     ) -> Result<(), ChangeError> {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let change = ChangePb { within_ms: millis(left), ..change.clone() };
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let change = ChangePb { within_ms: millis(remaining), ..change.clone() };
         let id = RaftId(change.id);
         // The leader times out first, and reports how far the change got.
-        let max_wait = left + self.config.request_timeout;
+        let max_wait = remaining + self.config.request_timeout;
         match self.context.send_request(leader, Body::Change(change), max_wait).await {
             Ok(Body::ChangeDone(done)) => decode(done, id),
             Ok(Body::NotLeader(_)) => Err(ChangeError::NotLeader { leader: None }),
@@ -144,16 +145,16 @@ impl Core {
 
     /// Handles a change that [`Core::forward_change`] has forwarded to the leader.
     pub(crate) async fn handle_change(&self, change: ChangePb) -> Body {
-        let within = Duration::from_millis(change.within_ms.min(1 << 32));
-        match self.apply_change(&change, Instant::now() + within).await {
+        let max_wait = Duration::from_millis(change.within_ms.min(1 << 32));
+        match self.apply_change(&change, Instant::now() + max_wait).await {
             Err(ChangeError::NotLeader { .. }) => self.not_leader_response(),
             result => Body::ChangeDone(encode(result)),
         }
     }
 
     async fn apply_change(&self, change: &ChangePb, deadline: Instant) -> Result<(), ChangeError> {
-        let late = |_| ChangeError::Unknown("another change is in progress".into());
-        let _guard = timeout_at(deadline, self.membership_lock.lock()).await.map_err(late)?;
+        let timed_out = |_| ChangeError::Unknown("another change is in progress".into());
+        let _guard = timeout_at(deadline, self.membership_lock.lock()).await.map_err(timed_out)?;
         let status = self.status();
         if !status.is_leader() {
             return Err(ChangeError::NotLeader { leader: status.leader });
@@ -214,8 +215,8 @@ impl Core {
         deadline: Instant,
     ) -> Result<bool, ChangeError> {
         let before = status.member(RaftId(id));
-        let same = before.is_some_and(|before| before.contact() == contact);
-        if !same {
+        let is_unchanged = before.is_some_and(|before| before.contact() == contact);
+        if !is_unchanged {
             let nodes = BTreeMap::from([(id, contact)]);
             let change = match before {
                 Some(_) => ChangeMembers::SetNodes(nodes),
@@ -231,7 +232,8 @@ impl Core {
         let mut metrics = self.raft.metrics();
         let target_index = metrics.current().last_log_index;
         let has_caught_up = |metrics: &Metrics| {
-            let matched = metrics.replication.as_ref().and_then(|all| all.get(&id).copied().flatten());
+            let matched =
+                metrics.replication.as_ref().and_then(|progress| progress.get(&id).copied().flatten());
             matched.map(|id| id.index) >= target_index
         };
         loop {
@@ -252,16 +254,18 @@ impl Core {
     async fn remove_voter(&self, id: u64, retain: bool, deadline: Instant) -> Result<(), ChangeError> {
         // Only members that respond from now on are counted, because a change without a majority would block all
         // later changes.
-        let begun = Instant::now();
-        let enough = |metrics: &Metrics| {
-            let staying: BTreeSet<u64> =
+        let started_at = Instant::now();
+        let has_quorum = |metrics: &Metrics| {
+            let remaining_voters: BTreeSet<u64> =
                 metrics.membership_config.voter_ids().filter(|voter| *voter != id).collect();
-            let reachable = self.acked_within(metrics, begun.elapsed());
-            let in_reach =
-                staying.iter().filter(|id| **id == self.config.id.0 || reachable.contains(id)).count();
-            in_reach > staying.len() / 2
+            let reachable = self.acked_within(metrics, started_at.elapsed());
+            let in_reach = remaining_voters
+                .iter()
+                .filter(|id| **id == self.config.id.0 || reachable.contains(id))
+                .count();
+            in_reach > remaining_voters.len() / 2
         };
-        if !self.wait_for_acks(enough).await {
+        if !self.wait_for_acks(has_quorum).await {
             return Err(ChangeError::WouldLoseQuorum);
         }
         if id == self.config.id.0 {
@@ -287,8 +291,8 @@ impl Core {
     ) -> Result<(), ChangeError> {
         loop {
             let written = self.raft.change_membership(change.clone(), retain);
-            let late = |_| ChangeError::Unknown("timed out waiting for a quorum".into());
-            let error = match timeout_at(deadline, written).await.map_err(late)? {
+            let timed_out = |_| ChangeError::Unknown("timed out waiting for a quorum".into());
+            let error = match timeout_at(deadline, written).await.map_err(timed_out)? {
                 Ok(written) => {
                     // Wait until the status shows the change, so that the caller sees it.
                     let index = written.log_id.index;
@@ -342,13 +346,13 @@ fn encode(result: Result<(), ChangeError>) -> ChangeDonePb {
     ChangeDonePb { error, detail }
 }
 
-fn decode(done: ChangeDonePb, id: RaftId) -> Result<(), ChangeError> {
-    match done.error {
+fn decode(response: ChangeDonePb, id: RaftId) -> Result<(), ChangeError> {
+    match response.error {
         0 => Ok(()),
         1 => Err(ChangeError::NotCaughtUp),
         2 => Err(ChangeError::WouldLoseQuorum),
         3 => Err(ChangeError::NotMember(id)),
-        _ => Err(ChangeError::Unknown(done.detail)),
+        _ => Err(ChangeError::Unknown(response.detail)),
     }
 }
 

@@ -64,11 +64,11 @@ impl Network {
         });
     }
 
-    /// Partitions the network, so that the managers in `apart` cannot reach the remaining managers.
-    pub fn partition(&self, apart: &[RaftId]) {
+    /// Partitions the network, so that the managers in `isolated` cannot reach the remaining managers.
+    pub fn partition(&self, isolated: &[RaftId]) {
         self.change(|state| {
             let (inside, outside): (Vec<RaftId>, Vec<RaftId>) =
-                state.logs.keys().partition(|id| apart.contains(id));
+                state.logs.keys().partition(|id| isolated.contains(id));
             for &one in &inside {
                 for &other in &outside {
                     state.cut_links.extend([(one, other), (other, one)]);
@@ -79,9 +79,9 @@ impl Network {
 
     /// Like [`Network::partition`], but calls across the cut hang instead of failing, as when a machine has
     /// lost its power.
-    pub fn blackhole(&self, apart: &[RaftId]) {
+    pub fn blackhole(&self, isolated: &[RaftId]) {
         self.change(|state| state.drops_silently = true);
-        self.partition(apart);
+        self.partition(isolated);
     }
 
     /// Number of calls from the first manager to the second, not counting streams.
@@ -150,8 +150,8 @@ impl Transport for Port {
                     }
                 }
             };
-            let silent = self.network.state().drops_silently;
-            if response.is_err() && silent {
+            let drops_silently = self.network.state().drops_silently;
+            if response.is_err() && drops_silently {
                 tokio::time::sleep(max_wait).await;
             }
             response
@@ -162,13 +162,13 @@ impl Transport for Port {
         Box::pin(async move {
             let peer = self.network.connect(self.me, to)?;
             let mut responses = peer.handle_append(self.network.until_cut(frames, self.me, to.id));
-            let (network, me, to) = (self.network.clone(), self.me, to.id);
+            let (network, local_id, to) = (self.network.clone(), self.me, to.id);
             let (out, result) = mpsc::channel(64);
             tokio::spawn(async move {
                 loop {
                     let response = tokio::select! {
                         response = responses.next() => response.map(Ok),
-                        () = network.wait_until_cut(me, to) => Some(Err(Unreachable::new("connection lost"))),
+                        () = network.wait_until_cut(local_id, to) => Some(Err(Unreachable::new("connection lost"))),
                         () = out.closed() => return,
                     };
                     let Some(response) = response else { return };

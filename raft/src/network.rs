@@ -175,8 +175,8 @@ impl PeerContext {
             rejected.message
         });
         if let Ok((from, _)) = &opened {
-            let mut seen = self.last_seen.lock().expect("nothing panics while it holds this lock");
-            seen.insert(*from, std::time::Instant::now());
+            let mut last_seen = self.last_seen.lock().expect("nothing panics while it holds this lock");
+            last_seen.insert(*from, std::time::Instant::now());
         }
         opened
     }
@@ -188,8 +188,8 @@ impl PeerContext {
     }
 
     /// The members whose log disk is full. A leader uses the followers' reports; other members use the leader's.
-    pub(crate) fn full_members(&self, leads: bool) -> BTreeSet<RaftId> {
-        if leads {
+    pub(crate) fn full_members(&self, is_leader: bool) -> BTreeSet<RaftId> {
+        if is_leader {
             let disks = self.disks.lock().expect("nothing panics while it holds this lock");
             return disks.iter().filter(|(_, disk)| disk.full).map(|(id, _)| *id).collect();
         }
@@ -198,7 +198,7 @@ impl PeerContext {
 
     /// The later cluster epoch, if one is known.
     pub(crate) fn superseded_by(&self) -> Option<ClusterEpoch> {
-        Some(self.superseded_by.load(Ordering::Relaxed)).filter(|by| *by != 0).map(ClusterEpoch)
+        Some(self.superseded_by.load(Ordering::Relaxed)).filter(|epoch| *epoch != 0).map(ClusterEpoch)
     }
 }
 
@@ -311,10 +311,10 @@ impl NetStreamAppend<Types> for Client {
             let outstanding = Arc::new(AtomicU64::new(0));
             let frames = {
                 let (context, to, outstanding) = (self.context.clone(), self.to.id, outstanding.clone());
-                let known = self.match_probe.known_match;
+                let known_match = self.match_probe.known_match;
                 input.map(move |request| {
                     outstanding.fetch_add(1, Ordering::Relaxed);
-                    context.append(to, &match_index_probe::trim_matched_entries(request, known))
+                    context.append(to, &match_index_probe::trim_matched_entries(request, known_match))
                 })
             };
             let max_wait = self.context.append_timeout;
@@ -383,8 +383,8 @@ impl Client {
     /// Fault injection: makes a candidate count its own vote twice, in place of the first peer's vote.
     fn inject_double_vote(&self, request: &VoteRequest<Types>) -> Option<VoteResponse<Types>> {
         let first = RaftId(if self.context.local_id == RaftId(1) { 2 } else { 1 });
-        let twice = self.context.flaws.vote_twice && self.to.id == first;
-        twice.then_some(VoteResponse {
+        let votes_twice = self.context.flaws.vote_twice && self.to.id == first;
+        votes_twice.then_some(VoteResponse {
             vote: request.vote,
             vote_granted: true,
             last_log_id: request.last_log_id,
@@ -451,13 +451,13 @@ impl NetSnapshot<Types> for Client {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         self.refresh_peer_address();
         self.context.snapshots_sent.fetch_add(1, Ordering::Relaxed);
-        let taken = Arc::new(AtomicU64::new(0));
-        let (frames, reader) = self.snapshot_frames(vote, snapshot.snapshot, taken.clone());
+        let progress = Arc::new(AtomicU64::new(0));
+        let (frames, reader) = self.snapshot_frames(vote, snapshot.snapshot, progress.clone());
         let sending = self.context.transport.snapshot(&self.to, frames);
         let sent = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            sent = with_progress_timeout(sending, &taken, self.context.snapshot_timeout) => sent,
+            sent = with_progress_timeout(sending, &progress, self.context.snapshot_timeout) => sent,
         };
         let result = sent.and_then(|frame| match self.context.read(&self.to, frame)? {
             Body::SnapshotDone(done) => Ok(SnapshotResponse::new(done.vote.into())),
@@ -478,7 +478,7 @@ impl Client {
         &self,
         vote: Vote,
         file: SnapshotFile,
-        taken: Arc<AtomicU64>,
+        progress: Arc<AtomicU64>,
     ) -> (Frames, Arc<AtomicBool>) {
         let failed = Arc::new(AtomicBool::new(false));
         let (frames, out) = mpsc::channel(2);
@@ -500,17 +500,17 @@ impl Client {
             let frames = futures_util::stream::iter(all.into_inner());
             return (
                 Box::pin(frames.inspect(move |_| {
-                    taken.fetch_add(1, Ordering::Relaxed);
+                    progress.fetch_add(1, Ordering::Relaxed);
                 })),
                 failed,
             );
         }
         tokio::task::spawn_blocking(move || read(&|frame| frames.blocking_send(frame).is_ok()));
         let frames = futures_util::stream::unfold(out, move |mut out| {
-            let taken = taken.clone();
+            let progress = progress.clone();
             async move {
                 let frame = out.recv().await?;
-                taken.fetch_add(1, Ordering::Relaxed);
+                progress.fetch_add(1, Ordering::Relaxed);
                 Some((frame, out))
             }
         });
@@ -557,17 +557,17 @@ fn read_snapshot(
 /// Awaits a result, and times out if no frames are consumed from the stream for too long.
 async fn with_progress_timeout<T>(
     sending: impl Future<Output = Result<T, Unreachable>>,
-    taken: &AtomicU64,
+    progress: &AtomicU64,
     max_wait: Duration,
 ) -> Result<T, Unreachable> {
     let mut sending = std::pin::pin!(sending);
-    let mut before = taken.load(Ordering::Relaxed);
+    let mut before = progress.load(Ordering::Relaxed);
     let mut since = Instant::now();
     loop {
         if let Ok(sent) = timeout(max_wait / 4, &mut sending).await {
             return sent;
         }
-        let now = taken.load(Ordering::Relaxed);
+        let now = progress.load(Ordering::Relaxed);
         if now != before {
             (before, since) = (now, Instant::now());
         } else if since.elapsed() > max_wait {

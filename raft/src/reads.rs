@@ -34,8 +34,8 @@ impl ReadQueue {
             self.0.send(response).await.map_err(|_| stopped())?;
             result.await.map_err(|_| stopped())?
         };
-        let late = || ReadError::Unavailable(format!("no response within {max_wait:?}"));
-        timeout_at(deadline, pending).await.unwrap_or_else(|_| Err(late()))
+        let timed_out = || ReadError::Unavailable(format!("no response within {max_wait:?}"));
+        timeout_at(deadline, pending).await.unwrap_or_else(|_| Err(timed_out()))
     }
 }
 
@@ -57,8 +57,9 @@ pub(crate) async fn serve(core: Arc<Core>, mut pending: mpsc::Receiver<Responder
 impl Core {
     async fn read(&self) -> Result<u64, ReadError> {
         let deadline = Instant::now() + self.config.request_timeout;
-        let late = |_| ReadError::Unavailable(format!("timed out after {:?}", self.config.request_timeout));
-        let index = timeout_at(deadline, self.confirmed_index()).await.map_err(late)??;
+        let timed_out =
+            |_| ReadError::Unavailable(format!("timed out after {:?}", self.config.request_timeout));
+        let index = timeout_at(deadline, self.confirmed_index()).await.map_err(timed_out)??;
         let mut applied = self.applied.clone();
         if *applied.borrow() >= index {
             return Ok(index);
@@ -80,8 +81,12 @@ impl Core {
     async fn confirmed_index(&self) -> Result<u64, ReadError> {
         let mut error = ReadError::NoLeader;
         for _ in 0..3 {
-            let known = |status: &Status| status.leader.is_some() || status.fatal_error.is_some();
-            let status = self.wait(2 * self.config.election_max, known).await.ok_or(ReadError::NoLeader)?;
+            let has_leader_or_error =
+                |status: &Status| status.leader.is_some() || status.fatal_error.is_some();
+            let status = self
+                .wait(2 * self.config.election_max, has_leader_or_error)
+                .await
+                .ok_or(ReadError::NoLeader)?;
             if let Some(reason) = status.fatal_error {
                 return Err(ReadError::Stopped(reason));
             }

@@ -42,10 +42,10 @@ impl Log {
     pub fn handle_append(&self, frames: impl Stream<Item = Bytes> + Send + 'static) -> Frames {
         let core = self.core().clone();
         let from = Arc::new(AtomicU64::new(0));
-        let refusal: Arc<Mutex<Option<String>>> = Arc::default();
+        let rejection: Arc<Mutex<Option<String>>> = Arc::default();
 
         let requests = {
-            let (core, from, refusal) = (core.clone(), from.clone(), refusal.clone());
+            let (core, from, rejection) = (core.clone(), from.clone(), rejection.clone());
             frames.scan((), move |(), frame| {
                 let request = core.open(frame).and_then(|(sender, body)| {
                     from.store(sender.0, Ordering::Relaxed);
@@ -58,7 +58,7 @@ impl Log {
                     }
                 });
                 let request = request.map_err(|reason| {
-                    refusal.lock().expect("nothing panics while it holds this lock").replace(reason);
+                    rejection.lock().expect("nothing panics while it holds this lock").replace(reason);
                 });
                 std::future::ready(request.ok())
             })
@@ -80,7 +80,7 @@ impl Log {
             })
         };
         let rejected = stream::once(async move {
-            let reason = refusal.lock().expect("nothing panics while it holds this lock").take()?;
+            let reason = rejection.lock().expect("nothing panics while it holds this lock").take()?;
             Some(core.encode_response(RaftId(from.load(Ordering::Relaxed)), Body::rejected(reason)))
         });
         Box::pin(responses.chain(rejected.filter_map(std::future::ready)))
@@ -162,18 +162,18 @@ impl Core {
     async fn serve_transfer(&self, transfer: TransferPb) -> Body {
         let request: TransferLeaderRequest<Types> =
             TransferLeaderRequest::new(transfer.from.into(), transfer.to, transfer.last.map(LogId::from));
-        let mut done = TransferDonePb { vote_changed: None, not_flushed: None };
+        let mut response = TransferDonePb { vote_changed: None, not_flushed: None };
         match self.raft.handle_transfer_leader(request).await {
             Ok(Ok(())) => {}
             Ok(Err(TransferLeaderError::VoteChanged { actual, .. })) => {
-                done.vote_changed = Some(actual.into());
+                response.vote_changed = Some(actual.into());
             }
             Ok(Err(TransferLeaderError::LogNotFlushed { actual, .. })) => {
-                done.not_flushed = Some(FlushedPb { actual: actual.map(LogIdPb::from) });
+                response.not_flushed = Some(FlushedPb { actual: actual.map(LogIdPb::from) });
             }
             Err(error) => return Body::rejected(error),
         }
-        Body::TransferDone(done)
+        Body::TransferDone(response)
     }
 
     /// The index of the committed membership entry, if `id` is not a member in it. This is how a removed manager learns

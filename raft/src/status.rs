@@ -131,8 +131,8 @@ pub(crate) async fn publish(
         if next.applied != progress.0 || next.committed <= next.applied {
             progress = (next.applied, Instant::now());
         }
-        let behind = next.committed > next.applied;
-        next.stalled = behind && progress.1.elapsed() >= stall;
+        let is_behind = next.committed > next.applied;
+        next.stalled = is_behind && progress.1.elapsed() >= stall;
         if next.role != Role::Leader {
             next.quorum_seen_at = context.leader_contact.last_contact();
         }
@@ -239,13 +239,14 @@ impl Members {
     }
 
     fn update(&mut self, membership: &Arc<StoredMembership>) {
-        if self.source.as_ref().is_some_and(|of| Arc::ptr_eq(of, membership)) {
+        if self.source.as_ref().is_some_and(|source| Arc::ptr_eq(source, membership)) {
             return;
         }
         let voters: std::collections::BTreeSet<u64> = membership.voter_ids().collect();
-        let all = || membership.nodes().map(|(id, contact)| (voters.contains(id), Member::new(*id, contact)));
-        self.voters = all().filter(|(voter, _)| *voter).map(|(_, member)| member).collect();
-        self.learners = all().filter(|(voter, _)| !*voter).map(|(_, member)| member).collect();
+        let members =
+            || membership.nodes().map(|(id, contact)| (voters.contains(id), Member::new(*id, contact)));
+        self.voters = members().filter(|(voter, _)| *voter).map(|(_, member)| member).collect();
+        self.learners = members().filter(|(voter, _)| !*voter).map(|(_, member)| member).collect();
         self.source = Some(membership.clone());
     }
 }

@@ -160,23 +160,23 @@ impl AppendDonePb {
 impl From<AppendResult> for AppendDonePb {
     fn from(result: AppendResult) -> Self {
         use openraft::raft::StreamAppendError::{Conflict, HigherVote};
-        let mut done = Self::default();
+        let mut message = Self::default();
         match result {
-            Ok(matched) => done.matched = matched.map(LogIdPb::from),
-            Err(Conflict(id)) => done.conflict = Some(id.into()),
-            Err(HigherVote(vote)) => done.higher = Some(vote.into()),
+            Ok(matched) => message.matched = matched.map(LogIdPb::from),
+            Err(Conflict(id)) => message.conflict = Some(id.into()),
+            Err(HigherVote(vote)) => message.higher = Some(vote.into()),
         }
-        done
+        message
     }
 }
 
 impl From<AppendDonePb> for AppendResult {
-    fn from(done: AppendDonePb) -> Self {
+    fn from(message: AppendDonePb) -> Self {
         use openraft::raft::StreamAppendError::{Conflict, HigherVote};
-        match (done.higher, done.conflict) {
+        match (message.higher, message.conflict) {
             (Some(vote), _) => Err(HigherVote(vote.into())),
             (None, Some(id)) => Err(Conflict(id.into())),
-            (None, None) => Ok(done.matched.map(LogId::from)),
+            (None, None) => Ok(message.matched.map(LogId::from)),
         }
     }
 }
@@ -234,11 +234,11 @@ impl VoteDonePb {
 }
 
 impl From<VoteDonePb> for VoteResponse {
-    fn from(done: VoteDonePb) -> Self {
+    fn from(message: VoteDonePb) -> Self {
         VoteResponse {
-            vote: done.vote.into(),
-            vote_granted: done.granted,
-            last_log_id: done.last.map(LogId::from),
+            vote: message.vote.into(),
+            vote_granted: message.granted,
+            last_log_id: message.last.map(LogId::from),
         }
     }
 }
@@ -408,9 +408,9 @@ pub(crate) fn encode_append(
     };
     let entries: Vec<EntryField<'_>> = request.entries.iter().map(EntryField::new).collect();
     let len = head.encoded_len() + entries.iter().map(|entry| entry.encoded_len(ENTRIES_TAG)).sum::<usize>();
-    let around = encoding::key_len(APPEND_TAG) + encoding::encoded_len_varint(len as u64);
+    let overhead = encoding::key_len(APPEND_TAG) + encoding::encoded_len_varint(len as u64);
     // Protobuf allows fields in any order.
-    let mut frame = Vec::with_capacity(envelope.encoded_len() + around + len);
+    let mut frame = Vec::with_capacity(envelope.encoded_len() + overhead + len);
     envelope.encode_raw(&mut frame);
     encoding::encode_key(APPEND_TAG, WireType::LengthDelimited, &mut frame);
     encoding::encode_varint(len as u64, &mut frame);
@@ -421,10 +421,10 @@ pub(crate) fn encode_append(
     frame.into()
 }
 
-/// Opens the envelope of a message for `me`, and returns the sender and the message.
+/// Opens the envelope of a message for `local_id`, and returns the sender and the message.
 pub(crate) fn open(
     identity: ClusterIdentity,
-    me: RaftId,
+    local_id: RaftId,
     frame: Bytes,
 ) -> Result<(RaftId, Body), RejectedMessage> {
     if frame.len() > FRAME_BYTES_MAX {
@@ -448,11 +448,15 @@ pub(crate) fn open(
     if theirs != identity.epoch {
         return Err(epoch_mismatch(identity.epoch, theirs));
     }
-    if envelope.to != me.0 {
-        return Err(format!("the message is meant for manager {}, this is {me}", RaftId(envelope.to)).into());
+    if envelope.to != local_id.0 {
+        return Err(
+            format!("the message is meant for manager {}, this is {local_id}", RaftId(envelope.to)).into()
+        );
     }
-    if envelope.from == me.0 {
-        return Err(format!("manager {me} is talking to itself; check the addresses of the managers").into());
+    if envelope.from == local_id.0 {
+        return Err(
+            format!("manager {local_id} is talking to itself; check the addresses of the managers").into()
+        );
     }
     let body = envelope.body.ok_or("unknown message type")?;
     Ok((RaftId(envelope.from), body))

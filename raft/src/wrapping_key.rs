@@ -9,8 +9,8 @@ pub struct WrappingKey(pub [u8; 32]);
 
 impl WrappingKey {
     /// Returns the nonce, the ciphertext and the tag. `purpose` is authenticated.
-    pub fn wrap(&self, purpose: &str, plain: &[u8]) -> Vec<u8> {
-        let (mut nonce, mut body) = ([0; NONCE_LEN], plain.to_vec());
+    pub fn wrap(&self, purpose: &str, plaintext: &[u8]) -> Vec<u8> {
+        let (mut nonce, mut body) = ([0; NONCE_LEN], plaintext.to_vec());
         SystemRandom::new().fill(&mut nonce).expect("the kernel's random source does not fail once seeded");
         self.cipher()
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(purpose), &mut body)

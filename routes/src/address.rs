@@ -64,9 +64,9 @@ pub fn path(raw: &str) -> Result<String, Malformed> {
     if !raw.starts_with('/') || raw.len() > PATH_MAX {
         return Err(Malformed::Path);
     }
-    let plain = unescape(raw)?;
+    let decoded = unescape(raw)?;
     let mut segments: Vec<&str> = Vec::new();
-    for segment in plain.split('/') {
+    for segment in decoded.split('/') {
         match segment {
             "" | "." => {}
             ".." => {
@@ -75,8 +75,8 @@ pub fn path(raw: &str) -> Result<String, Malformed> {
             segment => segments.push(segment),
         }
     }
-    let is_directory = ["/", "/.", "/.."].iter().any(|end| plain.ends_with(end));
-    let mut path = String::with_capacity(plain.len());
+    let is_directory = ["/", "/.", "/.."].iter().any(|end| decoded.ends_with(end));
+    let mut path = String::with_capacity(decoded.len());
     for segment in &segments {
         path.push('/');
         path.push_str(segment);
@@ -89,29 +89,29 @@ pub fn path(raw: &str) -> Result<String, Malformed> {
 
 /// Decodes unreserved characters, and converts the remaining escapes to uppercase.
 fn unescape(raw: &str) -> Result<String, Malformed> {
-    let mut plain = String::with_capacity(raw.len());
+    let mut decoded = String::with_capacity(raw.len());
     let mut rest = raw;
     while let Some(at) = rest.find('%') {
         let (before, escape) = rest.split_at(at);
-        plain.push_str(before);
+        decoded.push_str(before);
         let digits = escape.get(1..3).filter(|digits| digits.bytes().all(|c| c.is_ascii_hexdigit()));
         let digits = digits.ok_or(Malformed::Path)?;
         match u8::from_str_radix(digits, 16) {
             Ok(0) | Err(_) => return Err(Malformed::Path),
-            Ok(byte) if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => plain.push(byte.into()),
+            Ok(byte) if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => decoded.push(byte.into()),
             Ok(_) => {
-                plain.push('%');
-                plain.push_str(&digits.to_ascii_uppercase());
+                decoded.push('%');
+                decoded.push_str(&digits.to_ascii_uppercase());
             }
         }
         rest = &escape[3..];
     }
-    plain.push_str(rest);
-    if plain.contains(char::is_control) {
+    decoded.push_str(rest);
+    if decoded.contains(char::is_control) {
         return Err(Malformed::Path);
     }
     // Some servers treat a backslash as a slash, and would see different segments than the rules do.
-    Ok(if plain.contains('\\') { plain.replace('\\', "%5C") } else { plain })
+    Ok(if decoded.contains('\\') { decoded.replace('\\', "%5C") } else { decoded })
 }
 
 /// Converts a normalized path to the form that rules match. As in Traefik, only reserved characters stay encoded.

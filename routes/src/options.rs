@@ -79,17 +79,17 @@ struct Options<'a>(BTreeMap<&'a str, Vec<&'a str>>);
 
 impl<'a> Options<'a> {
     fn new(options: &'a [String]) -> Result<Self, String> {
-        let mut all: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        let mut by_key: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (name, value) in options.iter().map(|option| split(option)) {
             if !OPTION_NAMES.contains(&name) {
                 return Err(format!("unknown option `{name}`; the options are {}", OPTION_NAMES.join(", ")));
             }
-            if all.contains_key(name) && !REPEATABLE.contains(&name) {
+            if by_key.contains_key(name) && !REPEATABLE.contains(&name) {
                 return Err(format!("{name} is given twice"));
             }
-            all.entry(name).or_default().push(value);
+            by_key.entry(name).or_default().push(value);
         }
-        Ok(Self(all))
+        Ok(Self(by_key))
     }
 
     fn parse_all<T>(&self, name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {

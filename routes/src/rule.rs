@@ -118,7 +118,7 @@ impl FromStr for Rule {
     type Err = ParseRuleError;
 
     fn from_str(text: &str) -> Result<Self, ParseRuleError> {
-        let invalid = |why: &str| ParseRuleError(format!("invalid route `{text}`: {why}"));
+        let invalid = |reason: &str| ParseRuleError(format!("invalid route `{text}`: {reason}"));
         if text.contains("://") {
             return Err(invalid("leave out the scheme, as in example.com/api"));
         }

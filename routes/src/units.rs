@@ -33,8 +33,8 @@ pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
         let (number, unit) = split_number(text)?;
         let unit = unit.to_ascii_lowercase();
         let unit = unit.strip_suffix("ib").or(unit.strip_suffix('b')).unwrap_or(&unit);
-        let power = ["", "k", "m", "g", "t"].iter().position(|candidate| *candidate == unit)?;
-        Some((number * (1_u64 << (10 * power)) as f64) as u64).filter(|bytes| *bytes > 0)
+        let exponent = ["", "k", "m", "g", "t"].iter().position(|candidate| *candidate == unit)?;
+        Some((number * (1_u64 << (10 * exponent)) as f64) as u64).filter(|bytes| *bytes > 0)
     };
     parse().ok_or_else(|| format!("`{text}` is not a size, such as 512k or 10M"))
 }

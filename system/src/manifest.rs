@@ -65,7 +65,7 @@ impl Manifest {
     /// Decodes an untrusted manifest. No path in the result escapes the tree or passes through a symlink.
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
         let invalid =
-            |why: &str| io::Error::new(io::ErrorKind::InvalidData, format!("invalid manifest: {why}"));
+            |reason: &str| io::Error::new(io::ErrorKind::InvalidData, format!("invalid manifest: {reason}"));
         if bytes.len() > MANIFEST_BYTES_MAX {
             return Err(invalid("it is too large"));
         }
@@ -117,11 +117,11 @@ impl Manifest {
     /// The entry at a path and all entries below it.
     pub fn subtree<'a>(&'a self, root: &str) -> impl Iterator<Item = (&'a String, &'a Entry)> + use<'a> {
         let prefix = if root.is_empty() { String::new() } else { format!("{root}/") };
-        let below = self.entries.range((Bound::Excluded(prefix.clone()), Bound::Unbounded));
+        let descendants = self.entries.range((Bound::Excluded(prefix.clone()), Bound::Unbounded));
         self.entries
             .get_key_value(root)
             .into_iter()
-            .chain(below.take_while(move |(path, _)| path.starts_with(&prefix)))
+            .chain(descendants.take_while(move |(path, _)| path.starts_with(&prefix)))
     }
 
     /// Removes the placeholders of an empty tree, since databases only initialize an empty directory.
@@ -157,23 +157,26 @@ impl Manifest {
         merged
     }
 
-    /// Copies owners and modes, which git does not track, from `former`, an upload from another checkout. Applies only
+    /// Copies owners and modes, which git does not track, from `previous`, an upload from another checkout. Applies only
     /// to entries with `default_owner` or a default mode. A new entry gets the owner of its directory.
-    pub fn inherit_metadata(&mut self, former: &Self, default_owner: (u32, u32)) {
-        self.checkout.clone_from(&former.checkout);
+    pub fn inherit_metadata(&mut self, previous: &Self, default_owner: (u32, u32)) {
+        self.checkout.clone_from(&previous.checkout);
         for (path, entry) in &mut self.entries {
             let ancestors = path.rmatch_indices('/').map(|(end, _)| &path[..end]).chain([""]);
             let nearest =
-                [path.as_str()].into_iter().chain(ancestors).find_map(|path| former.entries.get(path));
+                [path.as_str()].into_iter().chain(ancestors).find_map(|path| previous.entries.get(path));
             if let Some(nearest) = nearest.filter(|_| entry.owner == default_owner) {
                 entry.owner = nearest.owner;
             }
-            let is_alike = |known: &&Entry| {
-                known.is_directory() == entry.is_directory() && (known.mode ^ entry.mode) & 0o100 == 0
+            let is_alike = |previous_entry: &&Entry| {
+                previous_entry.is_directory() == entry.is_directory()
+                    && (previous_entry.mode ^ entry.mode) & 0o100 == 0
             };
-            let known = former.entries.get(path).filter(is_alike);
-            if let Some(known) = known.filter(|_| [0o644, 0o664, 0o755, 0o775].contains(&entry.mode)) {
-                entry.mode = known.mode;
+            let previous_entry = previous.entries.get(path).filter(is_alike);
+            if let Some(previous_entry) =
+                previous_entry.filter(|_| [0o644, 0o664, 0o755, 0o775].contains(&entry.mode))
+            {
+                entry.mode = previous_entry.mode;
             }
         }
     }

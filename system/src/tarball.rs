@@ -69,8 +69,8 @@ pub struct Reader<R> {
 
 type PaxRecords = BTreeMap<Vec<u8>, Vec<u8>>;
 
-fn invalid_data(why: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why.into())
+fn invalid_data(reason: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
 impl<R: Read> Reader<R> {
@@ -154,8 +154,8 @@ impl<R: Read> Reader<R> {
             let weigh = |byte: u8| if signed { i64::from(byte as i8) } else { i64::from(byte) };
             block.iter().enumerate().map(|(i, b)| if (148..156).contains(&i) { 32 } else { weigh(*b) }).sum()
         };
-        let stated = parse_number(&block[148..156])?;
-        if stated != sum(false) && stated != sum(true) {
+        let stored_checksum = parse_number(&block[148..156])?;
+        if stored_checksum != sum(false) && stored_checksum != sum(true) {
             return Err(invalid_data(
                 "this is not a tar archive, or it is damaged (a header's checksum is wrong)",
             ));
@@ -196,8 +196,8 @@ impl<R: Read> Reader<R> {
         let decimal = |key: &[u8], field: &[u8]| match record(key) {
             Some(text) => {
                 let text = String::from_utf8_lossy(&text).into_owned();
-                let whole = text.split('.').next().unwrap_or_default();
-                whole.parse::<i64>().map_err(|_| invalid_data(format!("`{text}` is not a number")))
+                let integer_part = text.split('.').next().unwrap_or_default();
+                integer_part.parse::<i64>().map_err(|_| invalid_data(format!("`{text}` is not a number")))
             }
             None => parse_number(field),
         };

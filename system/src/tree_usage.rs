@@ -59,7 +59,7 @@ pub fn open_for_writing(root: &Path) -> io::Result<Option<(PathBuf, u32)>> {
         let writer = written
             .get(&metadata.ino())
             .filter(|_| metadata.is_file())
-            .and_then(|all| all.iter().find(is_same));
+            .and_then(|writers| writers.iter().find(is_same));
         found = found.take().or_else(|| Some((path.to_owned(), writer?.0)));
     })?;
     Ok(found)

@@ -49,8 +49,8 @@ fn offset_ms(file: &File) -> Option<i64> {
 }
 
 fn add_millis(time: SystemTime, ms: i64) -> SystemTime {
-    let by = Duration::from_millis(ms.unsigned_abs());
-    let result = if ms < 0 { time.checked_sub(by) } else { time.checked_add(by) };
+    let offset = Duration::from_millis(ms.unsigned_abs());
+    let result = if ms < 0 { time.checked_sub(offset) } else { time.checked_add(offset) };
     result.filter(|result| *result >= UNIX_EPOCH).unwrap_or(time)
 }
 

@@ -111,7 +111,7 @@ pub(super) fn check_host_and_origin(method: &Method, headers: &HeaderMap) -> Res
         Some((name, port)) if port.bytes().all(|digit| digit.is_ascii_digit()) => name,
         _ => host,
     };
-    let rejected = |why: &str| Err(HttpError::new(StatusCode::FORBIDDEN, why));
+    let rejected = |reason: &str| Err(HttpError::new(StatusCode::FORBIDDEN, reason));
     if !["127.0.0.1", "localhost", "[::1]"].contains(&name) {
         return rejected("the web UI is only served at 127.0.0.1 or localhost");
     }
@@ -129,7 +129,7 @@ fn not_signed_in_error() -> HttpError {
 
 /// Compares secrets in constant time.
 pub(super) fn constant_time_eq(one: &str, other: &str) -> bool {
-    let differences = one.bytes().zip(other.bytes()).fold(0, |all, (a, b)| all | (a ^ b));
+    let differences = one.bytes().zip(other.bytes()).fold(0, |bits, (a, b)| bits | (a ^ b));
     one.len() == other.len() && differences == 0
 }
 

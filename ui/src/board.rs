@@ -86,37 +86,38 @@ impl Board {
         is_changed
     }
 
-    /// Builds the message that updates a page from version `seen` to the current version. It is a full reload if `seen`
+    /// Builds the message that updates a page from version `last_seen` to the current version. It is a full reload if `last_seen`
     /// is `None` or too old for a delta. Only the message's last event carries the version, so a page that is
     /// disconnected midway gets the whole message again.
-    pub(super) fn message(&self, seen: Option<Cursor>, with_tasks: bool) -> String {
-        let is_known = |seen: &Cursor| {
-            seen.run == self.version.run && (self.pruned_through..=self.version.number).contains(&seen.number)
+    pub(super) fn message(&self, last_seen: Option<Cursor>, with_tasks: bool) -> String {
+        let is_known = |last_seen: &Cursor| {
+            last_seen.run == self.version.run
+                && (self.pruned_through..=self.version.number).contains(&last_seen.number)
         };
-        let seen = seen.filter(is_known).map(|seen| seen.number);
+        let last_seen = last_seen.filter(is_known).map(|last_seen| last_seen.number);
         let is_new = |key: &str, since: u64| {
-            (with_tasks || !key.starts_with("task/")) && seen.is_none_or(|seen| since > seen)
+            (with_tasks || !key.starts_with("task/")) && last_seen.is_none_or(|last_seen| since > last_seen)
         };
         let set = self.objects.iter().filter(|(key, (since, _))| is_new(key, *since));
         let set: Vec<String> = set.map(|(key, (_, object))| format!("\"{key}\":{object}")).collect();
-        let gone = self.removed.iter().filter(|(key, since)| seen.is_some() && is_new(key, **since));
-        let gone: Vec<String> = gone.map(|(key, _)| format!("\"{key}\"")).collect();
-        let mut event = if seen.is_some() { "change" } else { "all" };
+        let removed = self.removed.iter().filter(|(key, since)| last_seen.is_some() && is_new(key, **since));
+        let removed: Vec<String> = removed.map(|(key, _)| format!("\"{key}\"")).collect();
+        let mut event = if last_seen.is_some() { "change" } else { "all" };
         let (mut message, mut rest) = (String::new(), &set[..]);
-        while let Some((first, others)) =
-            rest.split_at_checked(OBJECTS_PER_EVENT).filter(|(_, others)| !others.is_empty())
+        while let Some((first, tail)) =
+            rest.split_at_checked(OBJECTS_PER_EVENT).filter(|(_, tail)| !tail.is_empty())
         {
             message.push_str(&format!(
                 "event: {event}\ndata: {{\"set\":{{{}}},\"gone\":[],\"goes_on\":true}}\n\n",
                 first.join(",")
             ));
-            (rest, event) = (others, "change");
+            (rest, event) = (tail, "change");
         }
         message.push_str(&format!(
             "id: {}\nevent: {event}\ndata: {{\"set\":{{{}}},\"gone\":[{}]}}\n\n",
             self.version,
             rest.join(","),
-            gone.join(",")
+            removed.join(",")
         ));
         message
     }

@@ -75,8 +75,9 @@ pub(super) async fn plan(State(mut client): State<Client>, body: Bytes) -> Resul
 pub(super) async fn apply(State(mut client): State<Client>, body: Bytes) -> Result<Response, HttpError> {
     let ApplyRequest { plan } = serde_json::from_slice(&body).map_err(HttpError::invalid)?;
     let plan = BASE64.decode(plan).map_err(HttpError::invalid)?;
-    let done = client.diagnostics.apply_plan(pb::ApplyPlanRequest { plan: plan.into() }).await?.into_inner();
-    let set = done.set.unwrap_or_default();
+    let response =
+        client.diagnostics.apply_plan(pb::ApplyPlanRequest { plan: plan.into() }).await?.into_inner();
+    let set = response.set.unwrap_or_default();
     let lines: Vec<String> = set.objects.iter().map(result_line).collect();
     Ok(reply::json(to_json(&json!({ "objects": lines, "warnings": set.warnings }))))
 }

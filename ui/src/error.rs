@@ -21,13 +21,13 @@ impl HttpError {
     }
 
     /// A valid request that cannot be executed.
-    pub(super) fn rejected(why: impl Into<String>) -> Self {
-        Self::new(StatusCode::CONFLICT, why)
+    pub(super) fn rejected(reason: impl Into<String>) -> Self {
+        Self::new(StatusCode::CONFLICT, reason)
     }
 
     /// An invalid request.
-    pub(super) fn invalid(why: impl Display) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, why.to_string())
+    pub(super) fn invalid(reason: impl Display) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, reason.to_string())
     }
 }
 

@@ -63,9 +63,9 @@ impl Ui {
         let mut client = cx.client().await?;
         SnapshotResponses::check(&mut client).await?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
-        let what = || format!("cannot listen on {address}");
-        let listener = TcpListener::bind(address).await.with_context(what)?;
-        let port = listener.local_addr().with_context(what)?.port();
+        let error_context = || format!("cannot listen on {address}");
+        let listener = TcpListener::bind(address).await.with_context(error_context)?;
+        let port = listener.local_addr().with_context(error_context)?.port();
         let (access, token) = Access::new(port);
         let address = format!("http://127.0.0.1:{port}/#enter={token}");
         writeln!(cx.out, "{address}")?;

@@ -117,12 +117,12 @@ impl Live {
         changes
     }
 
-    /// Returns the current version, and the message that updates a page to it from `seen`; `None` if the page is up to
+    /// Returns the current version, and the message that updates a page to it from `last_seen`; `None` if the page is up to
     /// date.
-    pub(super) fn message(&self, seen: Option<Cursor>, with_tasks: bool) -> Option<(Cursor, String)> {
+    pub(super) fn message(&self, last_seen: Option<Cursor>, with_tasks: bool) -> Option<(Cursor, String)> {
         let board = lock(&self.board);
         let version = board.version();
-        (seen != Some(version)).then(|| (version, board.message(seen, with_tasks)))
+        (last_seen != Some(version)).then(|| (version, board.message(last_seen, with_tasks)))
     }
 
     /// Reads the cluster's events as they happen, and polls its state while a page is open. If the board is shared with
@@ -160,12 +160,12 @@ impl Live {
         let published = || Snapshot::clone(&self.latest.borrow().snapshot);
         let (mut snapshot, mut cache) = (published(), TaskCache::default());
         loop {
-            let (began, epoch) = (Instant::now(), self.epoch());
+            let (started_at, epoch) = (Instant::now(), self.epoch());
             if epoch != self.latest.borrow().epoch {
                 (snapshot, cache) = Default::default();
             }
             snapshot.refresh(&mut client, ages, events, &mut cache).await;
-            let took = began.elapsed();
+            let elapsed = started_at.elapsed();
             if let Some(audience) = audience {
                 match client.accounts.who_am_i(pb::WhoAmIRequest {}).await {
                     Ok(caller) if Audience::from(caller.get_ref()) == *audience => {}
@@ -182,16 +182,16 @@ impl Live {
             let Ok((copy, original)) = copying.await else { return };
             snapshot = original;
             self.publish(copy, epoch);
-            let pause = async {
+            let delay = async {
                 if self.changed.receiver_count() > 0 {
-                    return events.wait_for_next_refresh(took).await;
+                    return events.wait_for_next_refresh(elapsed).await;
                 }
                 tokio::time::sleep(UNWATCHED_LIFETIME).await;
                 self.latest.send_modify(|latest| latest.is_current = false);
                 std::future::pending().await
             };
             tokio::select! {
-                () = pause => {}
+                () = delay => {}
                 () = self.wanted.notified() => {}
             }
         }

@@ -46,9 +46,9 @@ pub(super) async fn stream(
         stdout: true,
         stderr: true,
     };
-    let all: Vec<String> = values(&query, "of").take(STREAMS_MAX).collect();
+    let targets: Vec<String> = values(&query, "of").take(STREAMS_MAX).collect();
     let mut streams = Vec::new();
-    for of in all {
+    for of in targets {
         let request = pb::LogsRequest { of, ..request.clone() };
         streams.push(client.control.logs(request).await?.into_inner());
     }
@@ -103,9 +103,9 @@ pub(super) async fn search(
     ))
 }
 
-fn line_of_search(found: Result<pb::LogLine, Status>) -> String {
-    match found {
-        Ok(found) => line(Ok(found)),
+fn line_of_search(result: Result<pb::LogLine, Status>) -> String {
+    match result {
+        Ok(result) => line(Ok(result)),
         Err(status) => to_json(&(0, "", "", "error", failure_from_status(&status).to_string(), false)) + "\n",
     }
 }

@@ -39,7 +39,7 @@ impl App {
 
     /// A UI that shows a feed, which the caller must keep up to date.
     pub(super) fn with_feed(connection: Connection, feed: Arc<Feed>) -> Self {
-        let all = in_all_namespaces(connection.clone());
+        let all_namespaces = in_all_namespaces(connection.clone());
         let not_found = async || HttpError::new(StatusCode::NOT_FOUND, "not found");
         let released = |route: MethodRouter<Client>| route.route_layer(map_response(with_released_status));
         let router = Router::new()
@@ -50,10 +50,10 @@ impl App {
             .route("/changes", get(changes::stream).with_state(feed.live.clone()))
             .route("/history", released(get(history::usage)))
             .route("/logs", released(get(logs::stream)))
-            .route("/api/logs/search", get(logs::search).with_state(all.clone()))
+            .route("/api/logs/search", get(logs::search).with_state(all_namespaces.clone()))
             .route("/why", released(get(why)))
-            .with_state(all.client(None))
-            .merge(api::router(all, connection.selected_namespace(), feed.clone()))
+            .with_state(all_namespaces.client(None))
+            .merge(api::router(all_namespaces, connection.selected_namespace(), feed.clone()))
             .fallback(not_found)
             .method_not_allowed_fallback(not_found)
             .layer(DefaultBodyLimit::max(BODY_BYTES_MAX));

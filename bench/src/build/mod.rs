@@ -30,37 +30,51 @@ async fn unchanged(workspace: &Workspace, trials: usize) -> Result<Vec<Figure>> 
     log_progress("build: an unchanged context of 5,000 files");
     workspace.write("Dockerfile", &format!("{COPY_DOCKERFILE}RUN echo >built\n"))?;
     workspace.replace_data(5_000, 4_000).await?;
-    let mut theirs = Samples::default();
+    let mut baseline_times = Samples::default();
     workspace.build_with_buildah(&mut Samples::default()).await?;
-    let (first, mut ours) = (workspace.build().await?, Samples::default());
+    let (first, mut rswarm_times) = (workspace.build().await?, Samples::default());
     for _ in 0..trials {
-        let again = workspace.build().await?;
-        ensure!(again.stdout == first.stdout, "an unchanged build has a new digest");
-        ours.push(again.elapsed_ms);
-        workspace.build_with_buildah(&mut theirs).await?;
+        let rebuild = workspace.build().await?;
+        ensure!(rebuild.stdout == first.stdout, "an unchanged build has a new digest");
+        rswarm_times.push(rebuild.elapsed_ms);
+        workspace.build_with_buildah(&mut baseline_times).await?;
     }
     Ok(figures([
-        ("build.unchanged_ms", "an unchanged rebuild with 5,000 files", Median, &ours, "ms", "<=100"),
-        ("build.unchanged.buildah_ms", "the same with buildah", Median, &theirs, "ms", ""),
-        ("build.unchanged.speedup", "buildah relative to rswarm", Median, &ratios(&theirs, &ours), "", ">=5"),
+        ("build.unchanged_ms", "an unchanged rebuild with 5,000 files", Median, &rswarm_times, "ms", "<=100"),
+        ("build.unchanged.buildah_ms", "the same with buildah", Median, &baseline_times, "ms", ""),
+        (
+            "build.unchanged.speedup",
+            "buildah relative to rswarm",
+            Median,
+            &ratios(&baseline_times, &rswarm_times),
+            "",
+            ">=5",
+        ),
     ]))
 }
 
 async fn run_steps(workspace: &Workspace, trials: usize) -> Result<Vec<Figure>> {
     log_progress("build: 20 RUN steps");
     workspace.replace_data(0, 0).await?;
-    let [mut ours, mut theirs] = <[Samples; 2]>::default();
+    let [mut rswarm_times, mut baseline_times] = <[Samples; 2]>::default();
     for trial in 0..trials {
         // Each step writes a file, so that neither builder can skip or reuse a layer.
         let steps: Vec<_> = (0..20).map(|step| format!("RUN echo {trial} >file-{step}")).collect();
         workspace.write("Dockerfile", &format!("FROM base\n{}", steps.join("\n")))?;
-        ours.push(workspace.build().await?.elapsed_ms);
-        workspace.build_with_buildah(&mut theirs).await?;
+        rswarm_times.push(workspace.build().await?.elapsed_ms);
+        workspace.build_with_buildah(&mut baseline_times).await?;
     }
     Ok(figures([
-        ("build.steps_ms", "20 RUN steps that each write a file", Median, &ours, "ms", "<=1000"),
-        ("build.steps.buildah_ms", "the same with buildah", Median, &theirs, "ms", ""),
-        ("build.steps.speedup", "buildah relative to rswarm", Median, &ratios(&theirs, &ours), "", ">=3"),
+        ("build.steps_ms", "20 RUN steps that each write a file", Median, &rswarm_times, "ms", "<=1000"),
+        ("build.steps.buildah_ms", "the same with buildah", Median, &baseline_times, "ms", ""),
+        (
+            "build.steps.speedup",
+            "buildah relative to rswarm",
+            Median,
+            &ratios(&baseline_times, &rswarm_times),
+            "",
+            ">=3",
+        ),
     ]))
 }
 
@@ -68,22 +82,29 @@ async fn run_steps(workspace: &Workspace, trials: usize) -> Result<Vec<Figure>> 
 async fn copy(testbed: &Testbed, workspace: &Workspace, trials: usize) -> Result<Vec<Figure>> {
     log_progress("build: COPY of 200 MB");
     workspace.write("Dockerfile", COPY_DOCKERFILE)?;
-    let [mut cp, mut step, mut whole, mut theirs] = <[Samples; 4]>::default();
+    let [mut cp, mut step, mut build_times, mut baseline_times] = <[Samples; 4]>::default();
     for _ in 0..trials {
         workspace.replace_data(200, 1_000_000).await?;
         cp.push(workspace.run("cp", "-a data ../copy").await?.elapsed_ms);
         workspace.run("rm", "-r ../copy").await?;
         step.push(copy_step::measure(&testbed.client("n1").await?, 200, 1_000_000).await?);
-        whole.push(workspace.build().await?.elapsed_ms);
-        workspace.build_with_buildah(&mut theirs).await?;
+        build_times.push(workspace.build().await?.elapsed_ms);
+        workspace.build_with_buildah(&mut baseline_times).await?;
     }
     Ok(figures([
         ("build.copy.cp_ms", "cp -a of 200 files of 1 MB", Median, &cp, "ms", ""),
         ("build.copy.step_ms", "their COPY step alone", Median, &step, "ms", ""),
         ("build.copy.step_ratio", "the step relative to cp", Median, &ratios(&step, &cp), "", "<=1.5"),
-        ("build.copy.cold_ms", "the whole build, with upload and export", Median, &whole, "ms", ""),
-        ("build.copy.cold_ratio", "the whole build relative to cp", Median, &ratios(&whole, &cp), "", ""),
-        ("build.copy.buildah_ms", "the whole build with buildah", Median, &theirs, "ms", ""),
+        ("build.copy.cold_ms", "the whole build, with upload and export", Median, &build_times, "ms", ""),
+        (
+            "build.copy.cold_ratio",
+            "the whole build relative to cp",
+            Median,
+            &ratios(&build_times, &cp),
+            "",
+            "",
+        ),
+        ("build.copy.buildah_ms", "the whole build with buildah", Median, &baseline_times, "ms", ""),
     ]))
 }
 

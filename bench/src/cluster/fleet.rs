@@ -287,9 +287,9 @@ impl Expectations {
             let Some(service) = expected.get_mut(&task.service_name) else { continue };
             service.assigned.insert(task.id);
             if service.assigned.len() >= service.count
-                && let Some(done) = service.done.take()
+                && let Some(done_sender) = service.done.take()
             {
-                let _ = done.send(Instant::now());
+                let _ = done_sender.send(Instant::now());
                 expected.remove(&task.service_name);
             }
         }

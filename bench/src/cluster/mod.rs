@@ -64,7 +64,7 @@ pub async fn run(testbed: &Testbed, size: Size, trials: usize) -> Result<Vec<Fig
         cpu.format_usage(testbed)?
     ));
 
-    let (mut took, mut probes) = (Samples::default(), Samples::default());
+    let (mut durations, mut probes) = (Samples::default(), Samples::default());
     let [mut memory, mut memory_after, mut removals, mut manager_cpu]: [Samples; 4] = Default::default();
     let network = create_network(testbed, size.tasks).await?;
     let (before, mut replaced) = (Stability::read(testbed).await?, 0);
@@ -89,7 +89,7 @@ pub async fn run(testbed: &Testbed, size: Size, trials: usize) -> Result<Vec<Fig
             size.tasks,
             latencies.count(),
         ));
-        took.push(seconds);
+        durations.push(seconds);
         latencies.iter().for_each(|latency| probes.push(latency));
     }
     tokio::time::sleep(MEMORY_RELEASE_DELAY).await;
@@ -97,14 +97,15 @@ pub async fn run(testbed: &Testbed, size: Size, trials: usize) -> Result<Vec<Fig
     let retained_mb = resident_mb(testbed)? - base_mb;
     fleet.stop().await;
 
-    let one = |value: f64| Samples::from_iter([value]);
-    let per_task = one((memory.percentile(100).unwrap_or_default() - base_mb) * 1e3 / f64::from(size.tasks));
+    let single_sample = |value: f64| Samples::from_iter([value]);
+    let per_task =
+        single_sample((memory.percentile(100).unwrap_or_default() - base_mb) * 1e3 / f64::from(size.tasks));
     let [elections, suspected, sessions, replaced] =
-        [elections, suspected, sessions, replaced].map(|it| one(it as f64));
-    let (joining, retained) = (one(joined), one(retained_mb));
+        [elections, suspected, sessions, replaced].map(|it| single_sample(it as f64));
+    let (joining, retained) = (single_sample(joined), single_sample(retained_mb));
     Ok(figures([
         ("cluster.join_s", "time to join all nodes, 32 at a time", Median, &joining, "s", ""),
-        ("cluster.tasks_running_s", "all tasks created to all running", Median, &took, "s", "<=10"),
+        ("cluster.tasks_running_s", "all tasks created to all running", Median, &durations, "s", "<=10"),
         (
             "cluster.assign_p99_ms",
             "under that load: from creating a 10-task service until its nodes have all tasks",
@@ -299,12 +300,12 @@ async fn probe(
         let assigned = tokio::time::timeout(WAIT_TIMEOUT, assigned)
             .await
             .context("timed out waiting for a probe service to be scheduled")?;
-        let took = assigned.context("the simulated nodes have stopped")?.duration_since(started_at);
-        latencies.push(took.as_secs_f64() * 1_000.0);
-        if took > slowest.0 {
+        let elapsed = assigned.context("the simulated nodes have stopped")?.duration_since(started_at);
+        latencies.push(elapsed.as_secs_f64() * 1_000.0);
+        if elapsed > slowest.0 {
             let after = started_at.duration_since(first).as_secs_f64();
             slowest = (
-                took,
+                elapsed,
                 format!("created after {after:.1} s, response {} ms later", response_time.as_millis()),
             );
         }

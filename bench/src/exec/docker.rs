@@ -46,10 +46,10 @@ impl Docker {
     }
 
     /// A container without a network, as with the other runtimes.
-    pub fn bundle(&self, id: &str, stamp: &TimestampPipe) -> Result<Bundle> {
+    pub fn bundle(&self, id: &str, timestamp_pipe: &TimestampPipe) -> Result<Bundle> {
         let mut command = Command::new(&self.path);
         command.args(["run", "--rm", "--network", "none", "--name", id, "--volume"]);
-        command.arg(format!("{}:{}", stamp.directory().display(), program::STAMP_MOUNT_PATH));
+        command.arg(format!("{}:{}", timestamp_pipe.directory().display(), program::STAMP_MOUNT_PATH));
         command.args([&self.image, program::PATH]);
         Bundle::new(command, self.stderr_dir.join(id))
     }

@@ -74,13 +74,13 @@ fn start(root: &CStr, program: &CStr) -> Result<()> {
 fn become_container(root: &CStr, program: &CStr) -> isize {
     // SAFETY: the pointers are C strings, or null where the calls allow it.
     unsafe {
-        let (none, here) = (ptr::null::<libc::c_char>(), c".".as_ptr());
-        let is_ready = libc::mount(none, c"/".as_ptr(), none, libc::MS_REC | libc::MS_PRIVATE, ptr::null())
+        let (null, current_dir) = (ptr::null::<libc::c_char>(), c".".as_ptr());
+        let is_ready = libc::mount(null, c"/".as_ptr(), null, libc::MS_REC | libc::MS_PRIVATE, ptr::null())
             == 0
-            && libc::mount(root.as_ptr(), root.as_ptr(), none, libc::MS_BIND, ptr::null()) == 0
+            && libc::mount(root.as_ptr(), root.as_ptr(), null, libc::MS_BIND, ptr::null()) == 0
             && libc::chdir(root.as_ptr()) == 0
-            && libc::syscall(libc::SYS_pivot_root, here, here) == 0
-            && libc::umount2(here, libc::MNT_DETACH) == 0
+            && libc::syscall(libc::SYS_pivot_root, current_dir, current_dir) == 0
+            && libc::umount2(current_dir, libc::MNT_DETACH) == 0
             && libc::mount(c"proc".as_ptr(), c"/proc".as_ptr(), c"proc".as_ptr(), 0, ptr::null()) == 0;
         if is_ready {
             let (args, env) = ([program.as_ptr(), ptr::null()], [ptr::null()]);

@@ -227,16 +227,18 @@ impl Testbed {
             figures.extend(Figure::new(p50, description, Stat::Median, times, "ms"));
             figures.extend(Figure::new(p99, description, Stat::P99, times, "ms"));
         }
-        for (launcher, theirs) in launchers.iter().zip(&times).skip(1) {
-            let (goal, description, target) = match self.name(*launcher).as_str() {
+        for (launcher, baseline_times) in launchers.iter().zip(&times).skip(1) {
+            let (metric, description, target) = match self.name(*launcher).as_str() {
                 "floor" => ("exec.first.vs_floor", "latency relative to the bare clone's", "<=6"),
                 "runc" => ("exec.first.vs_runc", "latency relative to runc's", "<=0.35"),
                 "docker" => continue,
                 _ => ("exec.first.vs_crun", "latency relative to crun's", "<=1"),
             };
-            let ratios: Samples = times[0].iter().zip(theirs.iter()).map(|(us, other)| us / other).collect();
+            let ratios: Samples =
+                times[0].iter().zip(baseline_times.iter()).map(|(us, other)| us / other).collect();
             figures.extend(
-                Figure::new(goal, description, Stat::Median, &ratios, "").map(|figure| figure.target(target)),
+                Figure::new(metric, description, Stat::Median, &ratios, "")
+                    .map(|figure| figure.target(target)),
             );
         }
         Ok(figures)
@@ -320,16 +322,17 @@ impl Testbed {
         }
         let mut figures = Vec::new();
         for (launcher, samples) in launchers.iter().zip(&rates) {
-            let (goal, description) = match self.name(*launcher).as_str() {
+            let (metric, description) = match self.name(*launcher).as_str() {
                 "us" => ("exec.hundred.per_s", "containers run to completion per second, 8 at a time"),
                 "runc" => ("runc.hundred.per_s", "the same with runc"),
                 "docker" => ("docker.hundred.per_s", "the same with docker run"),
                 _ => ("crun.hundred.per_s", "the same with crun"),
             };
-            figures.extend(Figure::new(goal, description, Stat::Median, samples, "/s"));
+            figures.extend(Figure::new(metric, description, Stat::Median, samples, "/s"));
         }
-        for (launcher, theirs) in launchers.iter().zip(&rates).skip(1) {
-            let ratios: Samples = rates[0].iter().zip(theirs.iter()).map(|(us, other)| us / other).collect();
+        for (launcher, baseline_rates) in launchers.iter().zip(&rates).skip(1) {
+            let ratios: Samples =
+                rates[0].iter().zip(baseline_rates.iter()).map(|(us, other)| us / other).collect();
             let figure = match self.name(*launcher).as_str() {
                 "runc" => Figure::new(
                     "exec.hundred.vs_runc",
@@ -392,8 +395,8 @@ impl Testbed {
             Ok(())
         };
         std::thread::scope(|scope| {
-            let all: Vec<_> = (0..CONCURRENCY).map(|_| scope.spawn(workers)).collect();
-            all.into_iter().try_for_each(|worker| worker.join().expect("a worker thread panicked"))
+            let handles: Vec<_> = (0..CONCURRENCY).map(|_| scope.spawn(workers)).collect();
+            handles.into_iter().try_for_each(|worker| worker.join().expect("a worker thread panicked"))
         })?;
         if let Launcher::Rswarm = launcher {
             self.runtime.block_on(self.executor.wait_for_deletions());

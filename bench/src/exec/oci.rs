@@ -60,12 +60,12 @@ impl OciRuntime {
     }
 
     /// Creates the bundle of a container.
-    pub fn bundle(&self, id: &str, stamp: &TimestampPipe) -> Result<Bundle> {
+    pub fn bundle(&self, id: &str, timestamp_pipe: &TimestampPipe) -> Result<Bundle> {
         let directory = self.bundles.join(id);
         let mut spec = self.template.clone();
         if let Value::Array(mounts) = &mut spec["mounts"] {
             mounts.push(
-                json!({"destination": program::STAMP_MOUNT_PATH, "type": "bind", "source": stamp.directory(),
+                json!({"destination": program::STAMP_MOUNT_PATH, "type": "bind", "source": timestamp_pipe.directory(),
                 "options": ["rbind", "nosuid", "nodev", "rw"]}),
             );
         }
@@ -85,13 +85,13 @@ impl OciRuntime {
     ///
     /// # Errors
     /// If it cannot run a container, with its error output.
-    pub fn probe(&mut self, stamp: &TimestampPipe) -> Result<()> {
-        let _reader = stamp.hold_open()?;
-        let Err(rejected) = self.bundle("fits", stamp)?.run()?.finish() else { return Ok(()) };
+    pub fn probe(&mut self, timestamp_pipe: &TimestampPipe) -> Result<()> {
+        let _reader = timestamp_pipe.hold_open()?;
+        let Err(rejected) = self.bundle("fits", timestamp_pipe)?.run()?.finish() else { return Ok(()) };
         if let Value::Object(resources) = &mut self.template["linux"]["resources"] {
             resources.remove("devices");
         }
-        if self.bundle("fits-bare", stamp)?.run()?.finish().is_err() {
+        if self.bundle("fits-bare", timestamp_pipe)?.run()?.finish().is_err() {
             return Err(rejected);
         }
         super::log_progress(&format!("{}: measured without a device filter: {rejected}", self.name));

@@ -134,8 +134,9 @@ impl TimestampPipe {
         let ready = rustix::event::poll(&mut watched, Some(&timeout))?;
         ensure!(ready > 0, "the container did not start within {} s", WAIT_TIMEOUT.as_secs());
         pipe.read_exact(&mut time).context("the container wrote no timestamp")?;
-        let word = |at: usize| time[at..].first_chunk::<8>().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-        Ok(word(0) * 1_000_000_000 + word(8))
+        let read_u64 =
+            |at: usize| time[at..].first_chunk::<8>().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+        Ok(read_u64(0) * 1_000_000_000 + read_u64(8))
     }
 }
 

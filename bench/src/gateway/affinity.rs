@@ -16,8 +16,8 @@ impl CpuSplit {
     pub fn new() -> Result<Self> {
         let all = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
         let (mut proxy, mut others) = (CpuSet::new(), CpuSet::new());
-        let numbers = (0..CpuSet::count()).filter(|number| all.is_set(*number).unwrap_or(false));
-        for (index, number) in numbers.enumerate() {
+        let cpu_ids = (0..CpuSet::count()).filter(|number| all.is_set(*number).unwrap_or(false));
+        for (index, number) in cpu_ids.enumerate() {
             if index == 0 { proxy.set(number)? } else { others.set(number)? }
         }
         if others == CpuSet::new() {

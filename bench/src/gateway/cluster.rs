@@ -107,9 +107,9 @@ async fn measure_issuance(testbed: &Testbed, leader: &str, trials: usize) -> Res
         let started_at = Instant::now();
         testbed.create(leader, &spec).await?;
         wait_until_served(testbed, &host, Some(&tls)).await?;
-        let took = started_at.elapsed().as_secs_f64();
-        log_progress(&format!("certificate {number} of {trials}: on all nodes after {took:.2} s"));
-        samples.push(took);
+        let elapsed_secs = started_at.elapsed().as_secs_f64();
+        log_progress(&format!("certificate {number} of {trials}: on all nodes after {elapsed_secs:.2} s"));
+        samples.push(elapsed_secs);
         testbed.remove(leader, &name).await?;
     }
     Ok(samples)

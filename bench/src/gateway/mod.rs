@@ -102,21 +102,21 @@ pub fn run(trials: usize, interrupted: Arc<AtomicBool>) -> Result<Vec<Figure>> {
     let mut samples = BTreeMap::<&str, Samples>::new();
     for trial in 1..=trials {
         let mut rates = bench.measure_rates(&[&[ProxyKind::Rswarm], &peers[..]].concat())?;
-        let own = rates.remove(0);
-        for (scenario, rate) in SCENARIOS.iter().zip(own) {
+        let rswarm = rates.remove(0);
+        for (scenario, rate) in SCENARIOS.iter().zip(rswarm) {
             samples.entry(scenario.own).or_default().push(rate);
         }
         for (peer, rates) in peers.iter().zip(rates) {
-            log_progress(&format!("trial {trial}: {} {rates:.0?}, rswarm {own:.0?}", peer.name()));
+            log_progress(&format!("trial {trial}: {} {rates:.0?}, rswarm {rswarm:.0?}", peer.name()));
             let index = ProxyKind::PEERS.iter().position(|kind| kind == peer).unwrap_or_default();
-            for ((scenario, own), rate) in SCENARIOS.iter().zip(own).zip(rates) {
-                samples.entry(scenario.ratios[index]).or_default().push(own / rate);
+            for ((scenario, rswarm), rate) in SCENARIOS.iter().zip(rswarm).zip(rates) {
+                samples.entry(scenario.ratios[index]).or_default().push(rswarm / rate);
             }
         }
     }
     let mut figures = Vec::new();
     for scenario in &SCENARIOS {
-        let samples_for = |goal: &str| samples.get(goal).cloned().unwrap_or_default();
+        let samples_for = |metric: &str| samples.get(metric).cloned().unwrap_or_default();
         figures.extend(Figure::new(
             scenario.own,
             scenario.description,
@@ -125,8 +125,9 @@ pub fn run(trials: usize, interrupted: Arc<AtomicBool>) -> Result<Vec<Figure>> {
             "per s",
         ));
         let targets = if scenario.load == Load::Handshakes { HANDSHAKE_TARGETS } else { TARGETS };
-        for (goal, target) in scenario.ratios.into_iter().zip(targets) {
-            let figure = Figure::new(goal, scenario.description, Stat::Median, &samples_for(goal), "times");
+        for (metric, target) in scenario.ratios.into_iter().zip(targets) {
+            let figure =
+                Figure::new(metric, scenario.description, Stat::Median, &samples_for(metric), "times");
             figures.extend(figure.map(|figure| figure.target(target)));
         }
     }
@@ -150,8 +151,8 @@ impl Bench {
         let proxies = proxies.collect::<Result<Vec<Proxy>>>()?;
         let mut rates = vec![[0.0; SCENARIOS.len()]; kinds.len()];
         for (index, scenario) in SCENARIOS.iter().enumerate() {
-            for turn in 0..TURNS {
-                let warm_up = if turn == 0 { FIRST_WARM_UP } else { WARM_UP };
+            for round in 0..TURNS {
+                let warm_up = if round == 0 { FIRST_WARM_UP } else { WARM_UP };
                 for ((kind, proxy), rates) in kinds.iter().zip(&proxies).zip(&mut rates) {
                     ensure!(!self.interrupted.load(Ordering::Relaxed), "interrupted");
                     let cpu_seconds = || proxy.cpu_seconds();

@@ -294,13 +294,13 @@ fn serve(config: &Path) -> Result<()> {
 async fn run_gateway(ports: Ports, table: Table) -> Result<()> {
     let gateway = Gateway::new(Connector::Direct, ClientTimeouts::default());
     gateway.apply(&table);
-    let never = CancellationToken::new();
+    let never_canceled = CancellationToken::new();
     let workers = Workers::start(std::thread::available_parallelism()?)?;
-    let plain = tokio::net::TcpListener::bind(ports.plain).await?.into_std()?;
+    let http_listener = tokio::net::TcpListener::bind(ports.plain).await?.into_std()?;
     let tls = tokio::net::TcpListener::bind(ports.tls).await?.into_std()?;
     tokio::try_join!(
-        gateway.clone().serve_on(workers.clone(), plain, false, never.clone()),
-        gateway.clone().serve_on(workers.clone(), tls, true, never.clone())
+        gateway.clone().serve_on(workers.clone(), http_listener, false, never_canceled.clone()),
+        gateway.clone().serve_on(workers.clone(), tls, true, never_canceled.clone())
     )?;
     bail!("the gateway stopped unexpectedly")
 }

@@ -130,17 +130,17 @@ impl Endpoints {
                 // This loop ends when the client closes the connection.
                 while server.read_exact(&mut buffer).is_ok() && server.write_all(&buffer).is_ok() {}
             });
-            let mut took = Vec::new();
+            let mut latencies = Vec::new();
             let mut buffer = [0x5a; REQUEST_BYTES];
             let started_at = Instant::now();
             while started_at.elapsed() < duration {
                 let sent_at = Instant::now();
                 client.write_all(&buffer).context("the round trip failed")?;
                 client.read_exact(&mut buffer).context("the round trip failed")?;
-                took.push(sent_at.elapsed().as_secs_f64() * 1e6);
+                latencies.push(sent_at.elapsed().as_secs_f64() * 1e6);
             }
             drop(client);
-            Ok(took)
+            Ok(latencies)
         })
     }
 }

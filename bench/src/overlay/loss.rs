@@ -39,10 +39,15 @@ impl Testbed {
     fn build() -> Result<Self> {
         let switch = Machine::new()?;
         switch.with_links(async |links| Ok(links.ensure_bridge("sw").await?))?;
-        let plug = |far: &Netns, number: usize| {
+        let connect_port = |peer_netns: &Netns, number: usize| {
             let port = format!("p{number}");
             let address = Some((underlay(number), 24));
-            topology::connect_veth(&switch, (&switch.netns, &port, None), (far, "eth0", address), 1500)?;
+            topology::connect_veth(
+                &switch,
+                (&switch.netns, &port, None),
+                (peer_netns, "eth0", address),
+                1500,
+            )?;
             switch.with_links(async move |links| Ok(links.set_bridge(&port, "sw").await?))
         };
         let pins = NetnsPins::new()?;
@@ -52,7 +57,7 @@ impl Testbed {
         let mut containers = Vec::new();
         for number in 0..NODES {
             let machine = Machine::new()?;
-            plug(&machine.netns, number)?;
+            connect_port(&machine.netns, number)?;
             let node = Node::start(machine, &test_ca, &topology::id(number), underlay(number), &pins)?;
             containers.push(node.attach(
                 &table,
@@ -62,7 +67,7 @@ impl Testbed {
             nodes.push(node);
         }
         let client = topology::new_netns()?;
-        plug(&client, NODES)?;
+        connect_port(&client, NODES)?;
         nodes.iter().try_for_each(|node| node.wait_for_peers(NODES - 1))?;
         Ok(Self { switch, client, nodes, containers, _pins: pins })
     }
@@ -144,10 +149,10 @@ pub fn run(rounds: usize, interrupted: &AtomicBool) -> Result<Vec<Figure>> {
     }
     backends.into_iter().for_each(tokio::runtime::Runtime::shutdown_background);
     let [vip, port] = &results;
-    let failed = |goal, description, samples| {
-        Figure::new(goal, description, Stat::Sum, samples, "count").map(|figure| figure.target("<=0"))
+    let failed = |metric, description, samples| {
+        Figure::new(metric, description, Stat::Sum, samples, "count").map(|figure| figure.target("<=0"))
     };
-    let worst = |goal, description, samples| Figure::new(goal, description, Stat::Max, samples, "ms");
+    let worst = |metric, description, samples| Figure::new(metric, description, Stat::Max, samples, "ms");
     let figures = [
         failed("overlay.vip_loss.failed", "failed connections to a virtual IP during a node failure", &vip.0),
         worst("overlay.vip_loss.worst_ms", "the slowest connection", &vip.1).map(|f| f.target("<=1100")),

@@ -24,9 +24,9 @@ pub struct LossyLink {
 
 impl LossyLink {
     /// Joins two machines, which get these addresses. Both directions have the faults of `link`, except jitter.
-    pub fn connect(machines: &[Machine; 2], [one, two]: [Ipv4Addr; 2], link: Link) -> Result<Self> {
-        let endpoints = [create_tun(&machines[0], one)?, create_tun(&machines[1], two)?];
-        let shaper = Shaper::new([((one, two), link), ((two, one), link)].into());
+    pub fn connect(machines: &[Machine; 2], [first, second]: [Ipv4Addr; 2], link: Link) -> Result<Self> {
+        let endpoints = [create_tun(&machines[0], first)?, create_tun(&machines[1], second)?];
+        let shaper = Shaper::new([((first, second), link), ((second, first), link)].into());
         let (dropped, _alive) = std::io::pipe().context("cannot create a pipe")?;
         std::thread::spawn(move || {
             if let Err(error) = forward(&endpoints, shaper, &dropped) {
@@ -58,11 +58,11 @@ fn forward(endpoints: &[OwnedFd; 2], mut shaper: Shaper, dropped: &PipeReader) -
             // A packet that the kernel does not take is lost, as on any link.
             let _ = rustix::io::write(to, &packet);
         }
-        let pause = waiting.front().map(|(due, ..)| due.saturating_duration_since(Instant::now()));
-        let pause = pause.and_then(|pause| Timespec::try_from(pause).ok());
-        let [one, two] = endpoints.each_ref().map(|end| PollFd::new(end, PollFlags::IN));
-        let mut ready = [one, two, PollFd::new(dropped, PollFlags::IN)];
-        match poll(&mut ready, pause.as_ref()) {
+        let timeout = waiting.front().map(|(due, ..)| due.saturating_duration_since(Instant::now()));
+        let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
+        let [first, second] = endpoints.each_ref().map(|end| PollFd::new(end, PollFlags::IN));
+        let mut ready = [first, second, PollFd::new(dropped, PollFlags::IN)];
+        match poll(&mut ready, timeout.as_ref()) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error),
         }

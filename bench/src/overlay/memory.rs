@@ -21,12 +21,16 @@ pub fn run() -> Result<Vec<Figure>> {
     let machine = topology::Machine::new()?;
     let peer = machine.block_on(per_peer())??;
     let endpoints = per_1000_endpoints()?;
-    let one = |goal, description, value: f64| {
-        Figure::new(goal, description, Stat::Max, &[value].into_iter().collect::<Samples>(), "kB")
+    let make_figure = |metric, description, value: f64| {
+        Figure::new(metric, description, Stat::Max, &[value].into_iter().collect::<Samples>(), "kB")
     };
     Ok([
-        one("overlay.memory.per_peer_kb", "memory for each connected peer", peer),
-        one("overlay.memory.per_1000_endpoints_kb", "memory for each 1000 endpoints of the table", endpoints),
+        make_figure("overlay.memory.per_peer_kb", "memory for each connected peer", peer),
+        make_figure(
+            "overlay.memory.per_1000_endpoints_kb",
+            "memory for each 1000 endpoints of the table",
+            endpoints,
+        ),
     ]
     .into_iter()
     .flatten()

@@ -50,8 +50,8 @@ impl Scenario {
     }
 
     pub fn figures(&self) -> impl Iterator<Item = Figure> {
-        let both = self.figures.into_iter().zip(&self.samples);
-        both.filter_map(|((goal, description), samples)| {
+        let pairs = self.figures.into_iter().zip(&self.samples);
+        pairs.filter_map(|((goal, description), samples)| {
             Figure::new(goal, description, Stat::Median, samples, "x")
         })
     }
@@ -112,9 +112,9 @@ pub fn supported() -> Result<Vec<Scenario>> {
 
 /// The first two CPUs that this process may use.
 fn two_cpus() -> Result<Option<[CpuSet; 2]>> {
-    let all = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
-    let mut numbers = (0..CpuSet::count()).filter(|number| all.is_set(*number).unwrap_or(false));
-    let (Some(first), Some(second)) = (numbers.next(), numbers.next()) else { return Ok(None) };
+    let allowed_cpus = sched_getaffinity(Pid::from_raw(0)).context("cannot get the CPU affinity")?;
+    let mut cpu_ids = (0..CpuSet::count()).filter(|number| allowed_cpus.is_set(*number).unwrap_or(false));
+    let (Some(first), Some(second)) = (cpu_ids.next(), cpu_ids.next()) else { return Ok(None) };
     let (mut one, mut other) = (CpuSet::new(), CpuSet::new());
     one.set(first)?;
     other.set(second)?;

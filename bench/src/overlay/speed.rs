@@ -123,10 +123,11 @@ impl Testbed {
     /// threads, and by the `wireguard-go` processes.
     fn cpu_time(&self) -> Result<f64> {
         let usage = getrusage(UsageWho::RUSAGE_SELF).context("cannot get the CPU time")?;
-        let own = (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6;
+        let process_secs = (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6;
         let ticks = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK)?.unwrap_or(100);
-        let others = self.tunnel.as_ref().map_or(Ok(0), Tunnel::ticks)? + process::soft_interrupt_ticks();
-        Ok(own + others as f64 / ticks as f64)
+        let other_ticks =
+            self.tunnel.as_ref().map_or(Ok(0), Tunnel::ticks)? + process::soft_interrupt_ticks();
+        Ok(process_secs + other_ticks as f64 / ticks as f64)
     }
 
     /// The throughput and CPU cost of one stream over a network.
@@ -139,10 +140,10 @@ impl Testbed {
         let _pinned = Pinned::new(data_threads, conditions)?;
         endpoints.send_bulk(WARM_UP, conditions)?;
         let before = self.cpu_time()?;
-        let (bytes, took) = endpoints.send_bulk(BULK_DURATION, conditions)?;
+        let (bytes, elapsed) = endpoints.send_bulk(BULK_DURATION, conditions)?;
         let spent = self.cpu_time()? - before;
         Ok(StreamResult {
-            mbit: bytes as f64 * 8e-6 / took.as_secs_f64(),
+            mbit: bytes as f64 * 8e-6 / elapsed.as_secs_f64(),
             cpu_s_per_gb: spent / (bytes as f64 / 1e9),
         })
     }
@@ -162,9 +163,14 @@ fn joined_machines(link: Link) -> Result<([Machine; 2], Option<LossyLink>)> {
         let emulated = LossyLink::connect(&machines, [0, 1].map(underlay_address), link)?;
         return Ok((machines, Some(emulated)));
     }
-    let [one, two] = &machines;
+    let [first, second] = &machines;
     let at = |number| Some((underlay_address(number), 24));
-    topology::connect_veth(one, (&one.netns, "w0", at(0)), (&two.netns, "w0", at(1)), topology::LINK_MTU)?;
+    topology::connect_veth(
+        first,
+        (&first.netns, "w0", at(0)),
+        (&second.netns, "w0", at(1)),
+        topology::LINK_MTU,
+    )?;
     machines.iter().try_for_each(|machine| offload::disable_segmentation(&machine.netns, "w0"))?;
     Ok((machines, None))
 }
@@ -174,11 +180,11 @@ fn set_up_routing(machines: &[Machine; 2]) -> Result<Endpoints> {
     let containers = [topology::new_netns()?, topology::new_netns()?];
     let address = |machine: usize, last| Ipv4Addr::new(10, 10, machine as u8, last);
     for (number, (machine, container)) in machines.iter().zip(&containers).enumerate() {
-        let (near, far) = (Some((address(number, 1), 24)), Some((address(number, 2), 24)));
+        let (local_address, peer_address) = (Some((address(number, 1), 24)), Some((address(number, 2), 24)));
         topology::connect_veth(
             machine,
-            (&machine.netns, "r0", near),
-            (container, "eth0", far),
+            (&machine.netns, "r0", local_address),
+            (container, "eth0", peer_address),
             topology::LINK_MTU,
         )?;
         topology::set_default_route(machine, container, address(number, 1))?;
@@ -193,8 +199,13 @@ fn set_up_vxlan(machines: &[Machine; 2]) -> Result<Endpoints> {
     let containers: [Netns; 2] = [topology::new_netns()?, topology::new_netns()?];
     let address = |number: usize| Ipv4Addr::new(10, 20, 0, 1 + number as u8);
     for (number, (machine, container)) in machines.iter().zip(&containers).enumerate() {
-        let far = Some((address(number), 24));
-        topology::connect_veth(machine, (&machine.netns, "b0", None), (container, "eth0", far), VXLAN_MTU)?;
+        let peer_address = Some((address(number), 24));
+        topology::connect_veth(
+            machine,
+            (&machine.netns, "b0", None),
+            (container, "eth0", peer_address),
+            VXLAN_MTU,
+        )?;
         machine.with_links(async move |links| {
             links.ensure_bridge("br0").await?;
             links.create_vxlan("vx0", 4097, underlay_address(number), underlay_address(1 - number)).await?;
@@ -276,8 +287,8 @@ fn figures([route, vxlan, overlay, tunnel]: &[Measurements; 4]) -> Vec<Figure> {
         a.iter().zip(b.iter()).map(|(a, b)| combine(a, b)).collect()
     };
     let ratio: fn(f64, f64) -> f64 = |a, b| a / b;
-    let median = |goal, description, samples: &Samples, unit| {
-        Figure::new(goal, description, Stat::Median, samples, unit)
+    let median = |metric, description, samples: &Samples, unit| {
+        Figure::new(metric, description, Stat::Median, samples, unit)
     };
     let against_vxlan = pairwise(&overlay.mbit, &vxlan.mbit, ratio);
     let against_route = pairwise(&overlay.mbit, &route.mbit, ratio);

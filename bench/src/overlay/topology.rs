@@ -82,9 +82,11 @@ pub fn connect_veth(
     let (near, far) = (near.clone(), far.clone());
     let names = (near_name.to_owned(), far_name.to_owned());
     machine.with_links(async move |_| {
-        let (here, there) = (Links::open(&near)?, Links::open(&far)?);
-        here.create_veth(&names.0, mtu, &names.1, &far).await?;
-        for (links, name, address) in [(&here, &names.0, near_address), (&there, &names.1, far_address)] {
+        let (near_links, far_links) = (Links::open(&near)?, Links::open(&far)?);
+        near_links.create_veth(&names.0, mtu, &names.1, &far).await?;
+        for (links, name, address) in
+            [(&near_links, &names.0, near_address), (&far_links, &names.1, far_address)]
+        {
             links.set_up("lo").await?;
             if let Some((address, prefix_len)) = address {
                 links.ensure_address(name, IpAddr::V4(address), prefix_len).await?;

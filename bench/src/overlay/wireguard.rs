@@ -56,8 +56,14 @@ impl Tunnel {
         let tunnel = Self([start(0)?, start(1)?]);
         let containers = [topology::new_netns()?, topology::new_netns()?];
         for (number, (machine, container)) in machines.iter().zip(&containers).enumerate() {
-            let (near, far) = (Some((address(number, 1), 24)), Some((address(number, 2), 24)));
-            topology::connect_veth(machine, (&machine.netns, "g0", near), (container, "eth0", far), MTU)?;
+            let (local_address, peer_address) =
+                (Some((address(number, 1), 24)), Some((address(number, 2), 24)));
+            topology::connect_veth(
+                machine,
+                (&machine.netns, "g0", local_address),
+                (container, "eth0", peer_address),
+                MTU,
+            )?;
             topology::set_default_route(machine, container, address(number, 1))?;
             let link = tunnel.0[number].link.clone();
             machine.with_links(async move |links| {
@@ -72,8 +78,9 @@ impl Tunnel {
 
     /// The CPU time that both ends of the tunnel have used so far, in clock ticks.
     pub fn ticks(&self) -> Result<u64> {
-        let each = self.0.iter().map(|end| Ok(process::usage(i32::try_from(end.process.id())?)?.ticks));
-        each.sum()
+        let process_ticks =
+            self.0.iter().map(|end| Ok(process::usage(i32::try_from(end.process.id())?)?.ticks));
+        process_ticks.sum()
     }
 }
 

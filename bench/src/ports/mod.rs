@@ -110,15 +110,15 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
 async fn create_dnat_target(node: &Netns) -> Result<Netns> {
     const LINK: &str = "dnat0";
     let target = Netns::anonymous()?;
-    let (near, far) = (Links::open(node)?, Links::open(&target)?);
+    let (node_links, target_links) = (Links::open(node)?, Links::open(&target)?);
     let [gateway, server] = VETH_ADDRESSES.map(IpAddr::V4);
     node.set_sysctls(&[("net/ipv4/ip_forward", "1")])?;
-    near.ensure_veth(LINK, 1500, LINK, &far).await?;
-    for (links, address) in [(&near, gateway), (&far, server)] {
+    node_links.ensure_veth(LINK, 1500, LINK, &target_links).await?;
+    for (links, address) in [(&node_links, gateway), (&target_links, server)] {
         links.ensure_address(LINK, address, 31).await?;
         links.set_up(LINK).await?;
     }
-    far.ensure_route(&Route::default_via(gateway)).await?;
+    target_links.ensure_route(&Route::default_via(gateway)).await?;
     let rule = Rule(vec![
         Statement::Is(Field::Protocol, Value::Byte(TCP)),
         Statement::Is(Field::DestinationPort, Value::Port(DNAT_PORT)),

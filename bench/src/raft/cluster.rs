@@ -101,8 +101,8 @@ impl Cluster {
     pub async fn propose(&mut self, writers: usize, window: Window) -> Result<Outcome> {
         let leader = self.leader().await?;
         let response = self.send_command(leader, &MemberCommand::Propose { writers, window }).await?;
-        let mut numbers = response.into_iter();
-        let mut next = || numbers.next().unwrap_or_default();
+        let mut values = response.into_iter();
+        let mut next = || values.next().unwrap_or_default();
         let (done, failed) = (next() as usize, next() as usize);
         let per_second = done as f64 / window.measured.as_secs_f64();
         Ok(Outcome { done, failed, per_second, p50_ms: next(), p99_ms: next() })
@@ -237,7 +237,7 @@ fn start_etcd(implementation: Implementation, program: &Path, dir: &Path) -> Res
     let url = |addr: &SocketAddr| format!("{scheme}://{addr}");
     let mut clients = free_ports(2 * MEMBERS)?;
     let peers = clients.split_off(MEMBERS);
-    let all: Vec<String> =
+    let initial_cluster: Vec<String> =
         (1..).zip(&peers).map(|(number, peer)| format!("{}={}", member::node(number), url(peer))).collect();
     let mut members = Vec::new();
     for (number, (client, peer)) in (1..).zip(clients.iter().zip(&peers)) {
@@ -247,7 +247,7 @@ fn start_etcd(implementation: Implementation, program: &Path, dir: &Path) -> Res
         command.arg("--data-dir").arg(home).args(["--name", &member::node(number)]);
         command.args(["--listen-client-urls", &url(client), "--advertise-client-urls", &url(client)]);
         command.args(["--listen-peer-urls", &url(peer), "--initial-advertise-peer-urls", &url(peer)]);
-        command.args(["--initial-cluster", &all.join(","), "--initial-cluster-token", "bench"]);
+        command.args(["--initial-cluster", &initial_cluster.join(","), "--initial-cluster-token", "bench"]);
         command.args(["--initial-cluster-state", "new", "--log-level", "error", "--logger", "zap"]);
         if secure {
             command.arg("--cert-file").arg(&paths.cert).arg("--key-file").arg(&paths.key);

@@ -90,8 +90,8 @@ impl MemberStatus {
     }
 
     /// Decodes the state from a response.
-    pub fn read(numbers: &[f64]) -> Self {
-        let at = |at: usize| numbers.get(at).map_or(0, |number| *number as u64);
+    pub fn read(values: &[f64]) -> Self {
+        let at = |at: usize| values.get(at).map_or(0, |number| *number as u64);
         Self { leader: at(0), term: at(1), applied: at(2), snapshot: at(3), voters: at(4), keys: at(5) }
     }
 }

@@ -54,15 +54,23 @@ pub async fn run(seconds: u64, hogs: usize) -> Result<Vec<Figure>> {
         .collect();
     let failed = records.iter().filter(|record| !record.ok).count();
     let longest = longest_gap(&records, started_at).context("nothing was written")?;
-    let one = |value: f64| -> Samples { [value].into_iter().collect() };
-    let (spurious, longest) = (one((last - first) as f64), one(longest.as_secs_f64() * 1000.0));
+    let single_sample = |value: f64| -> Samples { [value].into_iter().collect() };
+    let (spurious, longest) =
+        (single_sample((last - first) as f64), single_sample(longest.as_secs_f64() * 1000.0));
     Ok(figures([
         ("raft.elections.spurious", "spurious term changes", Sum, &spurious, "count", "<=0"),
-        ("raft.elections.watched_s", "observation time", Max, &one(spent), "s", ""),
-        ("raft.elections.busy_percent", "CPU utilization", Max, &one(busy), "%", ""),
+        ("raft.elections.watched_s", "observation time", Max, &single_sample(spent), "s", ""),
+        ("raft.elections.busy_percent", "CPU utilization", Max, &single_sample(busy), "%", ""),
         ("raft.elections.write.p99_ms", "write latency", P99, &latencies, "ms", ""),
         ("raft.elections.write.gap_ms", "the longest time without a write", Max, &longest, "ms", ""),
-        ("raft.elections.write.failed", "writes that failed", Sum, &one(failed as f64), "count", ""),
+        (
+            "raft.elections.write.failed",
+            "writes that failed",
+            Sum,
+            &single_sample(failed as f64),
+            "count",
+            "",
+        ),
     ]))
 }
 

@@ -52,11 +52,12 @@ struct Measurements {
 
 impl Measurements {
     fn figures(&self) -> Vec<Figure> {
-        let of = |goal, description, of, samples: &Samples, unit| {
-            Figure::new(goal, description, of, samples, unit)
+        let of = |metric, description, of, samples: &Samples, unit| {
+            Figure::new(metric, description, of, samples, unit)
         };
-        let median =
-            |goal, description, samples: &Samples, unit| of(goal, description, Stat::Median, samples, unit);
+        let median = |metric, description, samples: &Samples, unit| {
+            of(metric, description, Stat::Median, samples, unit)
+        };
         let elections =
             of("raft.join.elections", "term changes during the join", Stat::Sum, &self.elections, "count");
         [
@@ -130,21 +131,21 @@ async fn trial(dir: &std::path::Path, results: &mut Measurements) -> Result<()> 
     let millis = |records: &[&RequestRecord]| -> Samples {
         records.iter().map(|record| (record.done - record.sent).as_secs_f64() * 1000.0).collect()
     };
-    let within = |from: Instant, to: Instant| -> Vec<&RequestRecord> {
+    let records_between = |from: Instant, to: Instant| -> Vec<&RequestRecord> {
         records.iter().filter(|record| record.ok && record.sent >= from && record.sent < to).collect()
     };
-    let baseline = millis(&within(started_at - BASELINE_DURATION, started_at));
-    let during = millis(&within(started_at, joined_at));
+    let baseline = millis(&records_between(started_at - BASELINE_DURATION, started_at));
+    let join_latencies = millis(&records_between(started_at, joined_at));
     let at = |samples: &Samples, percent| samples.percentile(percent).unwrap_or_default();
     let busy: Vec<RequestRecord> = records.iter().filter(|record| record.sent < joined_at).copied().collect();
     let failed = records.iter().filter(|record| !record.ok).count();
     log_progress(&format!(
         "joined after {took:.2} s; {elections} elections; {} writes meanwhile, p50 {:.2} ms, p99 {:.2} ms, worst {:.0} \
          ms ({failed} failed); before: p99 {:.2} ms; leader {:.0} MB, at most {:.0} MB",
-        during.count(),
-        at(&during, 50),
-        at(&during, 99),
-        at(&during, 100),
+        join_latencies.count(),
+        at(&join_latencies, 50),
+        at(&join_latencies, 99),
+        at(&join_latencies, 100),
         at(&baseline, 99),
         before.0 as f64 / 1e6,
         after as f64 / 1e6,
@@ -152,9 +153,9 @@ async fn trial(dir: &std::path::Path, results: &mut Measurements) -> Result<()> 
     results.seconds.push(took);
     results.elections.push(elections as f64);
     results.before_p99.push(at(&baseline, 99));
-    results.p50.push(at(&during, 50));
-    results.p99.push(at(&during, 99));
-    results.worst.push(at(&during, 100));
+    results.p50.push(at(&join_latencies, 50));
+    results.p99.push(at(&join_latencies, 99));
+    results.worst.push(at(&join_latencies, 100));
     results.gap.push(longest_gap(&busy, started_at).unwrap_or_default().as_secs_f64() * 1000.0);
     results.failed.push(failed as f64);
     results.leader_growth.push(after.saturating_sub(before.1) as f64 / 1e6);

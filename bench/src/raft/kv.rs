@@ -19,8 +19,8 @@ type Map = imbl::HashMap<Pair, ()>;
 struct Pair(Arc<PutRequest>);
 
 impl Pair {
-    fn new(put: PutRequest) -> Self {
-        Self(Arc::new(put))
+    fn new(request: PutRequest) -> Self {
+        Self(Arc::new(request))
     }
 }
 
@@ -81,8 +81,8 @@ impl StateMachine for Store {
         for entry in entries {
             // Decoding copies the key and the value, so that they do not keep a whole frame of many entries in
             // memory.
-            if let Ok(put) = PutRequest::decode(&*entry.bytes) {
-                self.map.insert(Pair::new(put), ());
+            if let Ok(request) = PutRequest::decode(&*entry.bytes) {
+                self.map.insert(Pair::new(request), ());
             }
         }
         self.publish();
@@ -104,8 +104,8 @@ impl StateMachine for Store {
             if pair.len() as u64 != len {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            let put = PutRequest::decode(&*pair).map_err(io::Error::other)?;
-            self.map.insert(Pair::new(put), ());
+            let request = PutRequest::decode(&*pair).map_err(io::Error::other)?;
+            self.map.insert(Pair::new(request), ());
         }
         self.publish();
         Ok(())

@@ -160,8 +160,9 @@ pub async fn fill(log: &Arc<Log>, keys: u64, bytes: usize) -> Result<usize> {
                 if key >= keys {
                     return failed;
                 }
-                let put = PutRequest { key: key_name(key), value: rng.value(bytes) };
-                failed += usize::from(log.propose(prost::Message::encode_to_vec(&put).into()).await.is_err());
+                let request = PutRequest { key: key_name(key), value: rng.value(bytes) };
+                failed +=
+                    usize::from(log.propose(prost::Message::encode_to_vec(&request).into()).await.is_err());
             }
         });
     }
@@ -177,9 +178,9 @@ pub fn write_at_rate(channels: Vec<Channel>, per_second: u32) -> RequestStream {
     let rng = Mutex::new(XorShift::new(0));
     RequestStream::every(Duration::from_secs(1) / per_second, move |number| {
         let mut kv = KvClient::new(channels[number % channels.len()].clone());
-        let put = rng.lock().unwrap_or_else(PoisonError::into_inner).put();
+        let request = rng.lock().unwrap_or_else(PoisonError::into_inner).put();
         async move {
-            match tokio::time::timeout(WRITE_TIMEOUT, kv.put(put)).await {
+            match tokio::time::timeout(WRITE_TIMEOUT, kv.put(request)).await {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(status)) => Err(status.message().to_owned()),
                 Err(_) => Err(format!("no response within {} s", WRITE_TIMEOUT.as_secs())),

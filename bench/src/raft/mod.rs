@@ -82,11 +82,11 @@ struct Comparison {
 }
 
 impl Comparison {
-    fn record(&mut self, ours: &Outcome, theirs: Option<&Outcome>) {
-        self.ours.push(ours.per_second);
-        if let Some(theirs) = theirs.filter(|theirs| theirs.per_second > 0.0) {
-            self.theirs.push(theirs.per_second);
-            self.ratio.push(ours.per_second / theirs.per_second);
+    fn record(&mut self, rswarm: &Outcome, etcd: Option<&Outcome>) {
+        self.ours.push(rswarm.per_second);
+        if let Some(etcd) = etcd.filter(|etcd| etcd.per_second > 0.0) {
+            self.theirs.push(etcd.per_second);
+            self.ratio.push(rswarm.per_second / etcd.per_second);
         }
     }
 }
@@ -125,8 +125,8 @@ pub async fn run(rounds: usize) -> Result<Vec<Figure>> {
     let scratch = ScratchDir::new()?;
     let executable = std::env::current_exe().context("cannot find the current executable")?;
     let etcd = find_etcd();
-    let mut ours = Cluster::start(Implementation::Rswarm, &executable, &scratch.0).await?;
-    let theirs = match &etcd {
+    let mut rswarm_cluster = Cluster::start(Implementation::Rswarm, &executable, &scratch.0).await?;
+    let baseline = match &etcd {
         Some(etcd) => Some((
             Cluster::start(Implementation::EtcdTls, etcd, &scratch.0).await?,
             Cluster::start(Implementation::EtcdPlain, etcd, &scratch.0).await?,
@@ -140,12 +140,12 @@ pub async fn run(rounds: usize) -> Result<Vec<Figure>> {
         for (workload, comparison) in WORKLOADS.iter().zip(&mut comparisons) {
             // The order changes from round to round, so that neither cluster always runs on the warmer
             // machine.
-            let second = match (&theirs, round % 2) {
+            let second = match (&baseline, round % 2) {
                 (Some((secure, _)), 0) => Some(measure(secure, workload.operation, workload.clients).await?),
                 _ => None,
             };
-            let first = measure(&ours, workload.operation, workload.clients).await?;
-            let second = match (&theirs, second) {
+            let first = measure(&rswarm_cluster, workload.operation, workload.clients).await?;
+            let second = match (&baseline, second) {
                 (Some((secure, _)), None) => {
                     Some(measure(secure, workload.operation, workload.clients).await?)
                 }
@@ -154,11 +154,11 @@ pub async fn run(rounds: usize) -> Result<Vec<Figure>> {
             report(round, workload.description, &first, second.as_ref());
             comparison.record(&first, second.as_ref());
         }
-        let second = match &theirs {
+        let second = match &baseline {
             Some((_, plain)) => Some(measure(plain, Operation::Write, IN_PROCESS_WRITERS).await?),
             None => None,
         };
-        let first = ours.propose(IN_PROCESS_WRITERS, WINDOW).await?;
+        let first = rswarm_cluster.propose(IN_PROCESS_WRITERS, WINDOW).await?;
         report(
             round,
             "writes, 256 writers within the leader, compared with etcd without TLS",
@@ -174,7 +174,7 @@ async fn measure(cluster: &Cluster, operation: Operation, clients: usize) -> Res
     load::run_clients(&cluster.channels(clients).await?, operation, clients, WINDOW).await
 }
 
-fn report(round: usize, description: &str, ours: &Outcome, theirs: Option<&Outcome>) {
+fn report(round: usize, description: &str, rswarm: &Outcome, etcd: Option<&Outcome>) {
     let render = |outcome: &Outcome| {
         let failed = match outcome.failed {
             0 => String::new(),
@@ -183,13 +183,13 @@ fn report(round: usize, description: &str, ours: &Outcome, theirs: Option<&Outco
         let Outcome { per_second, p50_ms, p99_ms, .. } = outcome;
         format!("{per_second:.0}/s (p50 {p50_ms:.2} ms, p99 {p99_ms:.2} ms{failed})")
     };
-    let theirs = theirs.map_or_else(|| "not measured".into(), render);
-    log_progress(&format!("round {round}, {description}: rswarm {}, etcd {theirs}", render(ours)));
+    let etcd = etcd.map_or_else(|| "not measured".into(), render);
+    log_progress(&format!("round {round}, {description}: rswarm {}, etcd {etcd}", render(rswarm)));
 }
 
 fn figures(comparisons: &[Comparison], in_process: &Comparison) -> Vec<Figure> {
-    let median = |goal, description, samples: &Samples, unit| {
-        Figure::new(goal, description, Stat::Median, samples, unit)
+    let median = |metric, description, samples: &Samples, unit| {
+        Figure::new(metric, description, Stat::Median, samples, unit)
     };
     let mut figures = Vec::new();
     for (workload, comparison) in WORKLOADS.iter().zip(comparisons) {

@@ -50,20 +50,20 @@ pub async fn run(testbed: &Testbed, trials: usize) -> Result<Vec<Figure>> {
                 let cpu_percent = *cpu_percent;
                 testbed.with_lab(node, move |lab, node| lab.set_cpu(node, cpu_percent)).await?;
             }
-            let one = pull(testbed, &registry, &testbed.names()[..1]).await?;
-            let all = pull(testbed, &registry, testbed.names()).await?;
+            let single_node = pull(testbed, &registry, &testbed.names()[..1]).await?;
+            let all_nodes = pull(testbed, &registry, testbed.names()).await?;
             log_progress(&format!(
                 "rollout {trial} of {trials}, {name}: one node {:.2} s, {NODES} nodes {:.2} s; {} blobs sent more than \
                  once",
-                one.seconds,
-                all.seconds,
-                one.repeated + all.repeated
+                single_node.seconds,
+                all_nodes.seconds,
+                single_node.repeated + all_nodes.repeated
             ));
-            case.one.push(one.seconds);
-            case.all.push(all.seconds);
-            case.ratio.push(all.seconds / one.seconds);
-            case.cpu_seconds.push(all.cpu_seconds);
-            resent.push((one.repeated + all.repeated) as f64);
+            case.one.push(single_node.seconds);
+            case.all.push(all_nodes.seconds);
+            case.ratio.push(all_nodes.seconds / single_node.seconds);
+            case.cpu_seconds.push(all_nodes.cpu_seconds);
+            resent.push((single_node.repeated + all_nodes.repeated) as f64);
         }
     }
     let [limited, dedicated, shared] = &measured;

@@ -57,12 +57,12 @@ pub fn quote(text: &str) -> String {
     format!("`{}`", summarize(text))
 }
 
-/// The message for a word that is not one of `known`.
-pub fn unknown(kind: &str, word: &str, known: &[&str]) -> String {
-    let fix = match closest(word, known) {
+/// The message for a word that is not one of `candidates`.
+pub fn unknown(kind: &str, word: &str, candidates: &[&str]) -> String {
+    let fix = match closest(word, candidates) {
         Some(other) => format!("did you mean {}?", quote(other)),
-        None if known.is_empty() => "remove it".to_owned(),
-        None => format!("use one of: {}", summarize(&known.join(", "))),
+        None if candidates.is_empty() => "remove it".to_owned(),
+        None => format!("use one of: {}", summarize(&candidates.join(", "))),
     };
     format!("unknown {kind} {}; {fix}", quote(word))
 }

@@ -124,9 +124,9 @@ impl Cache {
     pub fn lock_for(&self, key: &Key) -> Arc<RwLock<()>> {
         let mut locks = lock(&self.locks);
         locks.retain(|_, lock| lock.strong_count() > 0);
-        let found = locks.get(key).and_then(Weak::upgrade).unwrap_or_default();
-        locks.insert(key.clone(), Arc::downgrade(&found));
-        found
+        let key_lock = locks.get(key).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(key.clone(), Arc::downgrade(&key_lock));
+        key_lock
     }
 
     pub fn any(&self, matches: impl Fn(&Record) -> bool) -> bool {

@@ -24,13 +24,13 @@ pub struct Partitions {
 
 impl Partitions {
     pub fn open(directory: &Path, budget_bytes: Option<u64>) -> Result<Self> {
-        let all = Self { shared: Cache::open(directory, budget_bytes)?, private: Mutex::default() };
+        let partitions = Self { shared: Cache::open(directory, budget_bytes)?, private: Mutex::default() };
         for entry in fs::read_dir(directory.join(DIRECTORY)).into_iter().flatten().flatten() {
             if let Some(namespace) = entry.file_name().to_str().filter(|name| is_namespace_name(name)) {
-                all.open_private(namespace)?;
+                partitions.open_private(namespace)?;
             }
         }
-        Ok(all)
+        Ok(partitions)
     }
 
     pub fn open_private(&self, namespace: &str) -> Result<Arc<Cache>> {
@@ -63,11 +63,11 @@ impl Partitions {
         let mut total: u64 = caches.iter().map(|(bytes, _)| bytes).sum();
         let fair_share = request.keep_bytes.div_ceil(caches.len() as u64);
         for (bytes, cache) in caches {
-            let others = total - bytes;
-            let keep_bytes = request.keep_bytes.saturating_sub(others).max(fair_share);
+            let other_bytes = total - bytes;
+            let keep_bytes = request.keep_bytes.saturating_sub(other_bytes).max(fair_share);
             records
                 .extend(cache.prune(&pb::PruneBuildCacheRequest { keep_bytes, ..request.clone() }).records);
-            total = others + total_bytes(&lock(&cache.index));
+            total = other_bytes + total_bytes(&lock(&cache.index));
         }
         pb::BuildCacheRecords { records, budget_bytes: self.shared.budget_bytes }
     }
@@ -80,11 +80,11 @@ impl Partitions {
     }
 
     fn largest_first(&self) -> Vec<(u64, Arc<Cache>)> {
-        let all: Vec<_> = lock(&self.private).values().chain([&self.shared]).cloned().collect();
-        let mut all: Vec<_> =
-            all.iter().map(|cache| (total_bytes(&lock(&cache.index)), cache.clone())).collect();
-        all.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
-        all
+        let caches: Vec<_> = lock(&self.private).values().chain([&self.shared]).cloned().collect();
+        let mut caches: Vec<_> =
+            caches.iter().map(|cache| (total_bytes(&lock(&cache.index)), cache.clone())).collect();
+        caches.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+        caches
     }
 }
 

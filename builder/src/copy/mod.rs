@@ -97,12 +97,12 @@ fn store<'a>(
     let times: Vec<_> = changes.entries().map(|(_, entry)| entry.modified.map(|time| time.tv_sec)).collect();
     let exact_key = Key::of(&(&content_key, times));
     let _lock = step.lock(&content_key)?;
-    let found = cache.find(if step.no_cache { &exact_key } else { &content_key });
-    if found.is_none() || step.no_cache {
+    let cached = cache.find(if step.no_cache { &exact_key } else { &content_key });
+    if cached.is_none() || step.no_cache {
         step.progress.start(step.miss_reason(true));
     }
     let mut keys = vec![source_key, content_key, step.position_key()];
-    let layer = match found {
+    let layer = match cached {
         Some(layer) => layer,
         None => {
             keys.push(exact_key);

@@ -117,33 +117,37 @@ impl<'s, 'a> Target<'s, 'a> {
         entry: Entry,
     ) -> Result<()> {
         let relative = |path: &Path| path.iter().skip(pivot_depth).collect::<PathBuf>();
-        let (kept, is_directory) = (relative(path), entry.is_directory());
-        if kept.file_name().is_none() {
+        let (relative_path, is_directory) = (relative(path), entry.is_directory());
+        if relative_path.file_name().is_none() {
             return if is_directory {
                 self.add_directory(tree, from)
             } else {
                 self.add_file(path, entry, false)
             };
         }
-        if self.excludes.is_ignored(&kept.to_string_lossy()) {
+        if self.excludes.is_ignored(&relative_path.to_string_lossy()) {
             return Ok(());
         }
-        let parents: Vec<&Path> = path.ancestors().take(kept.iter().count()).skip(1).collect();
+        let parents: Vec<&Path> = path.ancestors().take(relative_path.iter().count()).skip(1).collect();
         for parent in parents.into_iter().rev() {
             let to = self.changes.resolve(&self.path.join(relative(parent)))?;
             if let (None, Some((_, entry))) = (self.changes.get(&to)?, follow(tree, parent)?) {
                 self.changes.add(&to, entry)?;
             }
         }
-        let to = self.path.join(&kept);
+        let to = self.path.join(&relative_path);
         self.changes.add(&to, entry)?;
-        if is_directory { self.changes.add_children(tree, from, &to, &self.excludes, &kept) } else { Ok(()) }
+        if is_directory {
+            self.changes.add_children(tree, from, &to, &self.excludes, &relative_path)
+        } else {
+            Ok(())
+        }
     }
 }
 
 /// The error for a source that does not exist.
 pub fn describe_missing(build: &Build, from: &Source, path: &str) -> String {
-    let place = match from {
+    let location = match from {
         Source::Context(name) => {
             let context =
                 if name.is_empty() { "the build context".into() } else { format!("the context `{name}`") };
@@ -155,5 +159,5 @@ pub fn describe_missing(build: &Build, from: &Source, path: &str) -> String {
         Source::Image(image) => format!("the image `{}`", image.reference),
         Source::Scratch => "`scratch`".into(),
     };
-    format!("`/{path}` was not found in {place}")
+    format!("`/{path}` was not found in {location}")
 }

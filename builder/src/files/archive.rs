@@ -43,10 +43,10 @@ pub fn extract(
             tarball::Kind::Fifo => Kind::Special(FileType::Fifo, 0),
             tarball::Kind::Device => {
                 // `add` skips the number 0. Containers have their own /dev, and cannot open block devices.
-                let numbers = header.character_device.filter(|_| !to.join(&path).starts_with("dev"));
+                let device_numbers = header.character_device.filter(|_| !to.join(&path).starts_with("dev"));
                 Kind::Special(
                     FileType::CharacterDevice,
-                    numbers.map_or(0, |(major, minor)| makedev(major, minor)),
+                    device_numbers.map_or(0, |(major, minor)| makedev(major, minor)),
                 )
             }
             tarball::Kind::HardLink => kinds.get(&normalize(link)).cloned().with_context(|| {

@@ -10,9 +10,9 @@ use super::{DiskTree, Kind, Tree, resolve};
 
 /// The mount points that the shim created in `upper`, and their parents if nothing else changed in those.
 pub fn find(upper: &Path, layers: &ContainerLayers, tmp: &Path) -> Result<BTreeSet<PathBuf>> {
-    let (upper, mut found) = (DiskTree::open(upper)?, BTreeSet::new());
+    let (upper, mut mount_points) = (DiskTree::open(upper)?, BTreeSet::new());
     if upper.names(Path::new(""))?.is_empty() {
-        return Ok(found);
+        return Ok(mount_points);
     }
     let (lower, mut targets) = (DiskTree::mount(&layers.lower, tmp)?, BTreeSet::new());
     let get = |path: &Path| lower.get(path);
@@ -25,23 +25,25 @@ pub fn find(upper: &Path, layers: &ContainerLayers, tmp: &Path) -> Result<BTreeS
     }
     let candidates: BTreeSet<&Path> = targets.iter().flat_map(|target| target.ancestors()).collect();
     for path in candidates.into_iter().rev().filter(|path| path.file_name().is_some()) {
-        let (Some(entry), below) = (upper.get(path)?, lower.get(path)?) else { continue };
+        let (Some(entry), lower_entry) = (upper.get(path)?, lower.get(path)?) else { continue };
         let is_mount_point = match entry.kind {
             Kind::File { size: 0, .. } => {
-                targets.contains(path) && below.is_none_or(|below| matches!(below.kind, Kind::Symlink(_)))
+                targets.contains(path)
+                    && lower_entry.is_none_or(|lower_entry| matches!(lower_entry.kind, Kind::Symlink(_)))
             }
             Kind::Directory => {
-                let is_unchanged = below.map_or(entry.owner.0 == 0, |below| {
-                    below.is_directory()
-                        && (below.mode, below.owner, below.xattrs) == (entry.mode, entry.owner, entry.xattrs)
+                let is_unchanged = lower_entry.map_or(entry.owner.0 == 0, |lower_entry| {
+                    lower_entry.is_directory()
+                        && (lower_entry.mode, lower_entry.owner, lower_entry.xattrs)
+                            == (entry.mode, entry.owner, entry.xattrs)
                 });
-                is_unchanged && upper.names(path)?.iter().all(|name| found.contains(&path.join(name)))
+                is_unchanged && upper.names(path)?.iter().all(|name| mount_points.contains(&path.join(name)))
             }
             _ => false,
         };
         if is_mount_point {
-            found.insert(path.to_owned());
+            mount_points.insert(path.to_owned());
         }
     }
-    Ok(found)
+    Ok(mount_points)
 }

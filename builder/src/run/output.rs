@@ -31,10 +31,10 @@ impl<'a> OutputFilter<'a> {
 
     /// Returns the output that can be shown now.
     pub fn push(&mut self, bytes: &[u8], is_last: bool) -> Vec<u8> {
-        let shown = if self.secrets.is_empty() { bytes.to_vec() } else { self.mask(bytes, is_last) };
-        self.tail.extend(&shown);
+        let masked = if self.secrets.is_empty() { bytes.to_vec() } else { self.mask(bytes, is_last) };
+        self.tail.extend(&masked);
         self.tail.drain(..self.tail.len().saturating_sub(TAIL_BYTES));
-        shown
+        masked
     }
 
     pub fn last_lines(&mut self) -> Vec<String> {
@@ -44,7 +44,7 @@ impl<'a> OutputFilter<'a> {
 
     fn mask(&mut self, bytes: &[u8], is_last: bool) -> Vec<u8> {
         self.pending.extend(bytes);
-        let (mut rest, mut shown) = (&self.pending[..], Vec::new());
+        let (mut rest, mut masked) = (&self.pending[..], Vec::new());
         while !rest.is_empty() {
             let candidates = rest
                 .get(..MASKED_BYTES_MIN)
@@ -56,11 +56,11 @@ impl<'a> OutputFilter<'a> {
                 break;
             }
             let secret = candidates.iter().find(|secret| rest.starts_with(secret));
-            shown.extend(if secret.is_some() { b"***" } else { &rest[..1] });
+            masked.extend(if secret.is_some() { b"***" } else { &rest[..1] });
             rest = &rest[secret.map_or(1, |secret| secret.len())..];
         }
         self.pending = rest.to_vec();
-        shown
+        masked
     }
 }
 

@@ -133,7 +133,7 @@ impl Command {
 
 fn list(json: bool, out: &mut impl Write) -> Result<ExitCode> {
     if json {
-        let all = drill::ALL.iter().map(|drill| {
+        let drills = drill::ALL.iter().map(|drill| {
             serde_json::json!({
                 "name": drill.name, "promise": drill.promise, "nodes": drill.nodes, "managers": drill.managers,
                 "for_clusters": drill.for_clusters, "needs_namespaces": drill.needs_namespaces,
@@ -142,7 +142,7 @@ fn list(json: bool, out: &mut impl Write) -> Result<ExitCode> {
         writeln!(
             out,
             "{}",
-            serde_json::to_string_pretty(&all.collect::<Vec<_>>()).context("cannot encode JSON")?
+            serde_json::to_string_pretty(&drills.collect::<Vec<_>>()).context("cannot encode JSON")?
         )?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -252,9 +252,9 @@ impl Run {
     fn run(self, socket: PathBuf, out: &mut impl Write) -> Result<ExitCode> {
         self.check()?;
         watch_for_interrupts()?;
-        let all = || drill::ALL.iter().filter(|drill| drill.for_clusters || !self.cluster).collect();
+        let all_drills = || drill::ALL.iter().filter(|drill| drill.for_clusters || !self.cluster).collect();
         let mut drills = Vec::new();
-        for drill in if self.all { all() } else { self.names.clone() } {
+        for drill in if self.all { all_drills() } else { self.names.clone() } {
             match self.check_drill(drill) {
                 Ok(()) => drills.push(drill),
                 Err(error) if self.all => eprintln!("skipping {}: {error:#}", drill.name),
@@ -262,7 +262,7 @@ impl Run {
             }
         }
         let (mut reports, mut trials) = (Vec::new(), Trials::default());
-        let done = self.run_drills(&drills, socket, &mut |report| {
+        let result = self.run_drills(&drills, socket, &mut |report| {
             if self.json {
                 for line in &report.lines {
                     writeln!(out, "{}", serde_json::to_string(line).context("cannot encode JSON")?)?;
@@ -276,7 +276,7 @@ impl Run {
             Ok(())
         });
         self.write(&reports, &trials)?;
-        done?;
+        result?;
         let failed: Vec<&str> =
             reports.iter().filter(|report| !report.passed()).map(|report| report.drill).collect();
         if failed.is_empty() {
@@ -294,12 +294,12 @@ impl Run {
         on_report: &mut dyn FnMut(Report) -> Result<()>,
     ) -> Result<()> {
         if self.cluster {
-            let here = DaemonClient::Local { program: own_program()?, socket };
+            let local_client = DaemonClient::Local { program: own_program()?, socket };
             return drills.iter().try_for_each(|drill| {
                 self.run_trials(drill, &mut |seed, rounds| {
-                    let report = run_drill(drill, Environment::Cluster(&here), seed, rounds);
-                    let done = completed_rounds(&report, rounds);
-                    on_report(report).map(|()| done)
+                    let report = run_drill(drill, Environment::Cluster(&local_client), seed, rounds);
+                    let completed = completed_rounds(&report, rounds);
+                    on_report(report).map(|()| completed)
                 })
             });
         }
@@ -316,13 +316,13 @@ impl Run {
                         None => self.open(nodes, managers, disk)?,
                     };
                     let report = run_drill(drill, Environment::Lab(&lab), seed, rounds);
-                    let (passed, done) = (report.passed(), completed_rounds(&report, rounds));
+                    let (passed, completed) = (report.passed(), completed_rounds(&report, rounds));
                     on_report(report)?;
                     // After a failure, the next drill gets a new lab so that leftover damage cannot affect it.
                     if passed && !drill.destroys_lab || self.lab.is_some() {
                         open = Some(lab);
                     }
-                    Ok(done)
+                    Ok(completed)
                 })?;
             }
         }

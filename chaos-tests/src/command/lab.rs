@@ -316,13 +316,13 @@ impl NodeArgs {
     fn for_each_node(
         &self,
         out: &mut impl Write,
-        done: &str,
+        success_message: &str,
         operation: impl Fn(&Lab, &str) -> Result<()>,
     ) -> Result<()> {
         let lab = self.lab.open()?;
         for node in &self.nodes {
             operation(&lab, node)?;
-            writeln!(out, "{node} {done}")?;
+            writeln!(out, "{node} {success_message}")?;
         }
         Ok(())
     }

@@ -27,8 +27,8 @@ pub fn check_programs() -> Result<()> {
 }
 
 fn image_files() -> Result<Vec<PathBuf>> {
-    let wanted = [("postgresql-1*", "postgresql"), ("postgresql-client-1*", "postgresql")];
-    package_files(&wanted, &["/usr/bin/dash", "/usr/bin/dd"])?.map_err(|missing| anyhow!(missing))
+    let required_packages = [("postgresql-1*", "postgresql"), ("postgresql-client-1*", "postgresql")];
+    package_files(&required_packages, &["/usr/bin/dash", "/usr/bin/dd"])?.map_err(|missing| anyhow!(missing))
 }
 
 pub fn lose_everything(ctx: &mut DrillContext<'_>) -> Result<()> {
@@ -50,10 +50,10 @@ pub fn lose_everything(ctx: &mut DrillContext<'_>) -> Result<()> {
     let acknowledged = old.rows()?;
     let snapshots =
         || Ok::<_, anyhow::Error>(old.run("rswarm volume backup ls -q shop_data")?.lines().count());
-    let earlier = snapshots()?;
+    let earlier_snapshots = snapshots()?;
     old.run("rswarm volume backup set shop_data --schedule '@every 15s' --keep-last 100")?;
     cluster.wait_until("a scheduled backup is stored", TIMEOUT, || {
-        ensure!(snapshots()? > earlier, "{}", old.run("rswarm volume backup ls")?);
+        ensure!(snapshots()? > earlier_snapshots, "{}", old.run("rswarm volume backup ls")?);
         Ok(())
     })?;
     old.run("rswarm volume backup verify shop_data")?;
@@ -156,12 +156,12 @@ fn recover(cluster: TestCluster<'_>, nodes: &[String], s3: &S3Server) -> Result<
     let options = format!("--credentials-file backup.env --advertise-addr {address}");
     let printed = first.run(&format!("rswarm restore {} {options}", s3.destination))?;
     let commands = printed.lines().filter(|line| line.starts_with("    rswarm ") && !line.contains("rejoin"));
-    let (join, others): (Vec<_>, Vec<_>) = commands.partition(|line| line.contains("rswarm join"));
+    let (join, other_commands): (Vec<_>, Vec<_>) = commands.partition(|line| line.contains("rswarm join"));
     for node in &nodes[1..] {
         Shell { cluster, node }.run(join.first().context("`restore` printed no join command")?)?;
     }
-    others.iter().try_for_each(|line| first.run(line).map(drop))?;
-    Ok(others.len())
+    other_commands.iter().try_for_each(|line| first.run(line).map(drop))?;
+    Ok(other_commands.len())
 }
 
 /// A shell on a node, in the lab's directory.

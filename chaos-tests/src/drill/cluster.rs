@@ -48,8 +48,9 @@ impl Task {
 
     /// Whether it should run and has not ended.
     pub fn is_wanted(&self) -> bool {
-        let ended = ["Orphaned", "Failed", "Rejected", "Shutdown", "Complete"];
-        self.desired_state == "Running" && !ended.iter().any(|state| self.current_state.starts_with(state))
+        let terminal_states = ["Orphaned", "Failed", "Rejected", "Shutdown", "Complete"];
+        self.desired_state == "Running"
+            && !terminal_states.iter().any(|state| self.current_state.starts_with(state))
     }
 }
 
@@ -221,9 +222,13 @@ impl TestCluster<'_> {
         let mut found = Vec::new();
         self.wait_until(&format!("{service} has {count} running tasks"), max_wait, || {
             let tasks = self.tasks(nodes, service)?;
-            let wanted = tasks.iter().filter(|task| task.is_wanted()).count();
+            let desired_count = tasks.iter().filter(|task| task.is_wanted()).count();
             found = tasks.into_iter().filter(Task::runs).collect();
-            ensure!(found.len() == count && wanted == count, "{} running, {wanted} desired", found.len());
+            ensure!(
+                found.len() == count && desired_count == count,
+                "{} running, {desired_count} desired",
+                found.len()
+            );
             Ok(())
         })?;
         Ok(found)
@@ -293,7 +298,7 @@ impl TestCluster<'_> {
     /// Waits until a condition holds. On timeout, the error includes the last failure.
     pub fn wait_until(
         self,
-        what: &str,
+        description: &str,
         max_wait: Duration,
         mut condition: impl FnMut() -> Result<()>,
     ) -> Result<()> {
@@ -303,7 +308,7 @@ impl TestCluster<'_> {
             ensure!(!self.stop.load(Ordering::Relaxed), "interrupted");
             ensure!(
                 started_at.elapsed() <= max_wait,
-                "timed out after {} s waiting until {what}: {last_error:#}",
+                "timed out after {} s waiting until {description}: {last_error:#}",
                 max_wait.as_secs()
             );
             thread::sleep(POLL_INTERVAL);
@@ -324,7 +329,7 @@ impl TestCluster<'_> {
 
     /// A field of each node's identity, read from its disk.
     pub fn identities(&self, field: &str) -> Result<BTreeMap<String, String>> {
-        let of = |node: String| {
+        let read_identity = |node: String| {
             let path = self.lab()?.directory().join(&node).join("state/identity.json");
             let text =
                 fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
@@ -334,7 +339,7 @@ impl TestCluster<'_> {
                 identity[field].as_str().with_context(|| format!("the identity file has no {field}"))?;
             Ok((node, value.trim().to_owned()))
         };
-        self.nodes()?.into_iter().map(of).collect()
+        self.nodes()?.into_iter().map(read_identity).collect()
     }
 
     /// The init process of each task's container on the lab's nodes, by task ID; empty if the cluster is not a lab.
@@ -350,8 +355,8 @@ impl TestCluster<'_> {
 /// the next line its kind.
 pub(super) fn local_addresses(table: &str) -> Vec<IpAddr> {
     let lines: Vec<&str> = table.lines().map(str::trim).collect();
-    let own = lines.windows(2).filter(|pair| pair[1] == "/32 host LOCAL");
-    own.filter_map(|pair| pair[0].strip_prefix("|-- ")?.parse().ok()).collect()
+    let local_entries = lines.windows(2).filter(|pair| pair[1] == "/32 host LOCAL");
+    local_entries.filter_map(|pair| pair[0].strip_prefix("|-- ")?.parse().ok()).collect()
 }
 
 #[cfg(test)]

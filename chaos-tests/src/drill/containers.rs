@@ -142,10 +142,10 @@ pub fn log_flood(ctx: &mut DrillContext<'_>) -> Result<()> {
     let elapsed = ctx.now() - since;
     // Once the other container's next lines arrive, its lines from during the flood have arrived too.
     let mut lines = Vec::new();
-    let wanted = lines_before + 5;
+    let expected_lines = lines_before + 5;
     ctx.cluster.wait_until("the neighboring task logs output again", WAIT_TIMEOUT, || {
         lines = read_lines()?;
-        ensure!(lines.len() >= wanted, "{} of {wanted} lines", lines.len());
+        ensure!(lines.len() >= expected_lines, "{} of {expected_lines} lines", lines.len());
         Ok(())
     })?;
     ctx.expect(peak_bytes > 0, "nothing was written: the fault was not injected");
@@ -158,9 +158,9 @@ pub fn log_flood(ctx: &mut DrillContext<'_>) -> Result<()> {
     ctx.measure("disk_taken", mib, "MiB", Some(64.0), Some(200.0));
     let pair = || lines.windows(2).map(|pair| (pair[0], pair[1]));
     let missing: u64 = pair().map(|(one, next)| next.0.saturating_sub(one.0 + 1)).sum();
-    let pause = pair().map(|(one, next)| next.1.saturating_sub(one.1)).max().unwrap_or(0);
+    let longest_gap = pair().map(|(one, next)| next.1.saturating_sub(one.1)).max().unwrap_or(0);
     ctx.measure("neighbour_lines_lost", missing as f64, "count", Some(0.0), Some(0.0));
-    ctx.measure("neighbour_longest_pause", pause as f64, "ms", Some(500.0), Some(3_000.0));
+    ctx.measure("neighbour_longest_pause", longest_gap as f64, "ms", Some(500.0), Some(3_000.0));
     ctx.measure_response_latency(since);
     ctx.measure_failures(since, 0.0, 1.0);
     ctx.count_restarts(&[])

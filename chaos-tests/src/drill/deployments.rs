@@ -227,9 +227,9 @@ fn payloads_on(cluster: TestCluster<'_>, node: &str) -> Result<BTreeSet<String>>
 fn with_file(cluster: TestCluster<'_>, text: &str, action: impl FnOnce(&str) -> Result<()>) -> Result<()> {
     let path = cluster.lab()?.directory().join("drill.text");
     fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
-    let done = action(path.to_str().context("the lab's path is not valid UTF-8")?);
+    let result = action(path.to_str().context("the lab's path is not valid UTF-8")?);
     fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))?;
-    done
+    result
 }
 
 /// Runs a command that creates an object of this kind and name.
@@ -258,6 +258,6 @@ fn retry_command(
 }
 
 fn is_listed(cluster: TestCluster<'_>, managers: &[String], kind: &str, name: &str) -> Result<bool> {
-    let listed = cluster.run_on_any(managers, &[kind, "ls", "--format", "{{.Name}}"])?;
-    Ok(listed.lines().any(|line| line == name))
+    let names = cluster.run_on_any(managers, &[kind, "ls", "--format", "{{.Name}}"])?;
+    Ok(names.lines().any(|line| line == name))
 }

@@ -123,8 +123,8 @@ pub fn disk_corrupt(ctx: &mut DrillContext<'_>) -> Result<()> {
     }
     let mut has_exited = false;
     ctx.cluster.wait_until(&format!("{node} starts or exits"), WAIT_TIMEOUT, || {
-        let status = cluster.lab()?.status()?.nodes.into_iter().find(|one| one.name == node);
-        has_exited = !status.is_some_and(|one| one.daemon.starts_with("running"));
+        let status = cluster.lab()?.status()?.nodes.into_iter().find(|node_status| node_status.name == node);
+        has_exited = !status.is_some_and(|node_status| node_status.daemon.starts_with("running"));
         if has_exited { Ok(()) } else { cluster.manager_view(&node).map(drop) }
     })?;
     ctx.note(&format!("{node} {}", if has_exited { "has exited" } else { "runs" }));
@@ -141,7 +141,7 @@ pub fn disk_corrupt(ctx: &mut DrillContext<'_>) -> Result<()> {
 
 /// The newest segment of the replicated log, and its content.
 fn newest_log(state: &Path) -> Result<(PathBuf, Vec<u8>)> {
-    let mut found: Vec<(std::time::SystemTime, PathBuf)> = Vec::new();
+    let mut log_files: Vec<(std::time::SystemTime, PathBuf)> = Vec::new();
     let mut pending = vec![state.join("raft")];
     while let Some(directory) = pending.pop() {
         let entries =
@@ -151,12 +151,12 @@ fn newest_log(state: &Path) -> Result<(PathBuf, Vec<u8>)> {
             if path.is_dir() {
                 pending.push(path);
             } else if path.extension().is_some_and(|extension| extension == "wal") {
-                found.push((entry.metadata()?.modified()?, path));
+                log_files.push((entry.metadata()?.modified()?, path));
             }
         }
     }
-    found.sort();
-    for (_, path) in found.into_iter().rev() {
+    log_files.sort();
+    for (_, path) in log_files.into_iter().rev() {
         let content = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
         // Segments are preallocated.
         if content.iter().skip(4096).any(|byte| *byte != 0) {

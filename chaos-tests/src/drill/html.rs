@@ -30,8 +30,8 @@ pub fn page(reports: &[Report]) -> String {
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>rswarm drills</title><style>{STYLE}</style>\n\
          <h1>rswarm drills</h1>\n"
     );
-    let passed = reports.iter().filter(|report| report.passed()).count();
-    let _ = writeln!(html, "<p>{passed} of {} drills passed.</p><table>", reports.len());
+    let passed_count = reports.iter().filter(|report| report.passed()).count();
+    let _ = writeln!(html, "<p>{passed_count} of {} drills passed.</p><table>", reports.len());
     for report in reports {
         let _ = writeln!(
             html,
@@ -67,7 +67,7 @@ fn section(report: &Report, html: &mut String) {
         html.push_str("</ul>\n");
     }
     html.push_str("<table>");
-    for (goal, measured) in report.results() {
+    for (metric, measured) in report.results() {
         let target = match (measured.target, measured.met()) {
             (Some(target), Some(true)) => format!("at most {target}"),
             (Some(target), _) => format!("<span class=\"missed\">at most {target}: missed</span>"),
@@ -84,7 +84,7 @@ fn section(report: &Report, html: &mut String) {
         let _ = writeln!(
             html,
             "<tr><td>{}</td><td class=\"n\">{value}</td><td>{}</td><td>{target}</td></tr>",
-            escape(goal),
+            escape(metric),
             escape(&measured.unit)
         );
     }
@@ -142,11 +142,11 @@ fn charts(report: &Report, html: &mut String) {
     let mut nodes: Vec<&String> = report.samples.iter().flat_map(|sample| sample.tasks.keys()).collect();
     nodes.sort();
     nodes.dedup();
-    let of = |node: &String| {
+    let node_series = |node: &String| {
         let count = |sample: &super::Sample| f64::from(sample.tasks.get(node).copied().unwrap_or(0));
         (node.clone(), report.samples.iter().map(|sample| (sample.at_ms, count(sample))).collect())
     };
-    let tasks: Vec<Series> = nodes.into_iter().map(of).collect();
+    let tasks: Vec<Series> = nodes.into_iter().map(node_series).collect();
     chart("Tasks running on each node", &tasks, &report.timeline, end, html);
     let terms = report.samples.iter().map(|sample| (sample.at_ms, sample.term as f64)).collect();
     chart("Raft term", &[("term".to_owned(), terms)], &report.timeline, end, html);

@@ -15,21 +15,22 @@ pub fn join_storm(ctx: &mut DrillContext<'_>) -> Result<()> {
     let (cluster, query_managers) = (ctx.cluster, ctx.query_managers.clone());
     let existing = cluster.nodes()?.len();
     let names = cluster.lab()?.grow(NEW_NODES)?;
-    let done = join_and_measure(ctx, existing, &names);
+    let result = join_and_measure(ctx, existing, &names);
     ctx.note(&format!("{} leave", names.join(", ")));
     let removed = names.iter().try_for_each(|name| -> Result<()> {
         // A node that has not joined cannot leave.
         let _ = cluster.execute(name, &["leave", "--force"]);
         ctx.cluster.wait_until(&format!("{name} is removed from the cluster"), WAIT_TIMEOUT, || {
-            let listed = cluster.run_on_any(&query_managers, &["node", "ls", "--format", "{{.Hostname}}"])?;
-            if listed.lines().any(|node| node == name) {
+            let hostnames =
+                cluster.run_on_any(&query_managers, &["node", "ls", "--format", "{{.Hostname}}"])?;
+            if hostnames.lines().any(|node| node == name) {
                 cluster.execute(&query_managers[0], &["node", "rm", "--force", name])?;
             }
             Ok(())
         })
     });
     let shrunk = cluster.lab()?.shrink(&names);
-    done.and(removed).and(shrunk)
+    result.and(removed).and(shrunk)
 }
 
 fn join_and_measure(ctx: &mut DrillContext<'_>, existing: usize, names: &[String]) -> Result<()> {
@@ -38,10 +39,10 @@ fn join_and_measure(ctx: &mut DrillContext<'_>, existing: usize, names: &[String
     let since = ctx.record_fault(&format!("{} join at once", names.join(", ")));
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     cluster.lab()?.join_at_once(&names)?;
-    let all = existing + names.len();
+    let node_count = existing + names.len();
     ctx.cluster.wait_until("all nodes are ready", WAIT_TIMEOUT, || {
         let ready = cluster.manager_view(query_managers.first().context("there is no manager")?)?.ready.len();
-        ensure!(ready == all, "{ready} of {all}");
+        ensure!(ready == node_count, "{ready} of {node_count}");
         Ok(())
     })?;
     let elapsed = ctx.now() - since;
@@ -55,7 +56,7 @@ fn join_and_measure(ctx: &mut DrillContext<'_>, existing: usize, names: &[String
         &manager,
         &["service", "create", "--detach", "--name", NAME, "--mode", "global", "rswarm/demo"],
     )?;
-    cluster.wait_for_running(&query_managers, NAME, all, WAIT_TIMEOUT)?;
+    cluster.wait_for_running(&query_managers, NAME, node_count, WAIT_TIMEOUT)?;
     ctx.note(&format!("the new nodes run tasks {:.1?} later", ctx.now() - since));
     cluster.execute(&manager, &["service", "rm", NAME])?;
     ctx.measure_phase_failures("first_work", since, 0.0, 1.0);

@@ -88,8 +88,8 @@ impl Recorder {
             .ended
             .wait_timeout_while(lock(&self.open), max_wait, has_pending)
             .unwrap_or_else(PoisonError::into_inner);
-        let left = open.iter().filter(|(sent, _)| *sent <= at).count();
-        ensure!(left == 0, "{left} requests are still pending after {} s", max_wait.as_secs());
+        let in_flight = open.iter().filter(|(sent, _)| *sent <= at).count();
+        ensure!(in_flight == 0, "{in_flight} requests are still pending after {} s", max_wait.as_secs());
         Ok(())
     }
 
@@ -248,15 +248,15 @@ pub fn get_path(address: IpAddr, port: u16, path: &str) -> Result<String> {
 
 /// The longest time from `since` on in which nothing succeeded.
 pub fn longest_gap(records: &[RequestRecord], since: Duration) -> Duration {
-    let mut ends: Vec<Duration> = records
+    let mut end_times: Vec<Duration> = records
         .iter()
         .filter(|record| record.ok)
         .map(|record| record.at + record.elapsed)
         .filter(|end| *end >= since)
         .collect();
-    ends.push(since);
-    ends.sort();
-    ends.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
+    end_times.push(since);
+    end_times.sort();
+    end_times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
 }
 
 #[cfg(test)]

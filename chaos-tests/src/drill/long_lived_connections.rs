@@ -61,10 +61,10 @@ impl LongLivedConnections {
                     let netns = lock(&source_network).clone();
                     let mut task = None;
                     let mut on_response = || lock(&shared.last_response)[number] = drill_start.elapsed();
-                    let done = netns.as_ref().map(|netns| {
+                    let result = netns.as_ref().map(|netns| {
                         shared.keep_open(netns, &source_network, target, &mut task, &mut on_response)
                     });
-                    if let (Some(Err(error)), Some(task)) = (done, task) {
+                    if let (Some(Err(error)), Some(task)) = (result, task) {
                         let cut =
                             Disconnect { at: drill_start.elapsed(), task, reason: format!("{error:#}") };
                         lock(&shared.disconnects).push(cut);

@@ -70,8 +70,11 @@ pub fn leader_pause(ctx: &mut DrillContext<'_>) -> Result<()> {
     let cluster = ctx.cluster;
     ctx.cluster.wait_until(&format!("{leader} learns of the new leader"), WAIT_TIMEOUT, || {
         let _ = ctx.read_through(&leader);
-        let known = cluster.manager_view(&leader)?.leader;
-        ensure!(known.as_ref().is_some_and(|known| *known != leader), "it reports {known:?}");
+        let reported_leader = cluster.manager_view(&leader)?.leader;
+        ensure!(
+            reported_leader.as_ref().is_some_and(|reported_leader| *reported_leader != leader),
+            "it reports {reported_leader:?}"
+        );
         Ok(())
     })?;
     ctx.read_through(&leader)?;
@@ -111,7 +114,7 @@ pub fn node_flap(ctx: &mut DrillContext<'_>) -> Result<()> {
         thread::sleep((OUTAGE_DURATION * 3).saturating_sub(ctx.now() - since));
     }
     let after = ctx.cluster.tasks(&ctx.query_managers, SERVICE)?;
-    let moved = after.iter().filter(|task| !before.iter().any(|known| known.id == task.id)).count();
+    let moved = after.iter().filter(|task| !before.iter().any(|previous| previous.id == task.id)).count();
     ctx.measure("longest_silence", longest.as_secs_f64() * 1e3, "ms", None, None);
     ctx.measure("tasks_replaced", moved as f64, "count", Some(0.0), Some(0.0));
     ctx.count_restarts(&[])
@@ -138,7 +141,7 @@ fn acknowledges_write(ctx: &DrillContext<'_>, node: &str) -> bool {
     let caller = ctx.cluster.caller(node);
     let requested =
         caller.and_then(|caller| caller.call(&args, Duration::from_secs(4) * ctx.cluster.time_scale));
-    requested.and_then(|ran| ran.ok()).is_ok()
+    requested.and_then(|output| output.ok()).is_ok()
 }
 
 /// Cuts off a manager and a worker.
@@ -173,8 +176,8 @@ pub fn partition_leader(ctx: &mut DrillContext<'_>) -> Result<()> {
 
 /// The number of the service's former tasks that are no longer wanted.
 pub(super) fn count_replaced(ctx: &DrillContext<'_>, before: &BTreeSet<String>) -> Result<usize> {
-    let wanted: BTreeSet<String> = desired_task_ids(ctx)?;
-    Ok(before.difference(&wanted).count())
+    let desired_ids: BTreeSet<String> = desired_task_ids(ctx)?;
+    Ok(before.difference(&desired_ids).count())
 }
 
 pub(super) fn desired_task_ids(ctx: &DrillContext<'_>) -> Result<BTreeSet<String>> {
@@ -192,7 +195,7 @@ pub fn packet_loss(ctx: &mut DrillContext<'_>) -> Result<()> {
         .iter()
         .flat_map(|from| nodes.iter().filter(move |to| *to != from).map(move |to| (from.clone(), to.clone())))
         .collect();
-    let known = ctx.cluster.lab()?.packet_counters()?;
+    let baseline = ctx.cluster.lab()?.packet_counters()?;
     let since = ctx.record_fault("every link loses 5% of its packets");
     ctx.cluster.lab()?.links(&pairs, Link { loss: 500, ..Link::default() })?;
     let mut not_ready = 0;
@@ -203,14 +206,14 @@ pub fn packet_loss(ctx: &mut DrillContext<'_>) -> Result<()> {
         thread::sleep(Duration::from_millis(500));
     }
     let now = ctx.cluster.lab()?.packet_counters()?;
-    let (taken, given) =
-        (now.received.saturating_sub(known.received), now.forwarded.saturating_sub(known.forwarded));
-    let lost = 100.0 * taken.saturating_sub(given) as f64 / taken.max(1) as f64;
-    ctx.measure("packets", taken as f64, "count", None, None);
+    let (received, forwarded) =
+        (now.received.saturating_sub(baseline.received), now.forwarded.saturating_sub(baseline.forwarded));
+    let lost = 100.0 * received.saturating_sub(forwarded) as f64 / received.max(1) as f64;
+    ctx.measure("packets", received as f64, "count", None, None);
     ctx.measure("packets_lost", lost, "percent", None, None);
     ctx.expect(
-        taken >= 1_000 && (3.0..=7.0).contains(&lost),
-        format!("of {taken} packets {lost:.1} % were lost: the fault was not injected"),
+        received >= 1_000 && (3.0..=7.0).contains(&lost),
+        format!("of {received} packets {lost:.1} % were lost: the fault was not injected"),
     );
     let moved = count_replaced(ctx, &before)?;
     let terms = ctx.cluster.manager_view(&ctx.manager()?)?.term - term;
@@ -230,8 +233,8 @@ pub fn mass_failure(ctx: &mut DrillContext<'_>) -> Result<()> {
     ensure!(ctx.cluster.nodes()?.len() >= 5, "mass-failure protection needs at least five nodes");
     let (lost, before) = (ctx.victims.clone(), desired_task_ids(ctx)?);
     let since = ctx.record_fault(&format!("{} become unreachable at once", lost.join(", ")));
-    let alone: Vec<Vec<String>> = lost.iter().map(|node| vec![node.clone()]).collect();
-    ctx.cluster.lab()?.partition(&alone)?;
+    let isolated_groups: Vec<Vec<String>> = lost.iter().map(|node| vec![node.clone()]).collect();
+    ctx.cluster.lab()?.partition(&isolated_groups)?;
     thread::sleep(OBSERVATION_PERIOD.saturating_sub(ctx.now() - since));
     let ready = ctx.cluster.manager_view(&ctx.manager()?)?.ready.len();
     ctx.expect(
@@ -290,9 +293,9 @@ pub fn quorum_loss(ctx: &mut DrillContext<'_>) -> Result<()> {
     ctx.measure("acknowledged_without_quorum", acknowledged as f64, "count", Some(0.0), Some(0.0));
     ctx.measure_failures_with_node_loss(fault_at, since);
     ctx.cluster.lab()?.start(&lost[1])?;
-    let back = ctx.now();
+    let restored_at = ctx.now();
     ctx.note(&format!("{} is on again", lost[1]));
-    measure_first_write(ctx, back)?;
+    measure_first_write(ctx, restored_at)?;
     ctx.count_restarts(&lost)
 }
 

@@ -64,12 +64,12 @@ pub fn operations_and_faults(ctx: &mut DrillContext<'_>) -> Result<()> {
     let (cluster, managers) = (ctx.cluster, ctx.query_managers.clone());
     // An earlier failed drill may have left resources in this lab.
     deployments::clear(cluster, &managers).context("before the operations")?;
-    let done = run_operations(ctx);
-    if done.is_err() {
+    let result = run_operations(ctx);
+    if result.is_err() {
         // The original error is more useful than a cleanup error.
         let _ = deployments::clear(cluster, &managers);
     }
-    done
+    result
 }
 
 fn run_operations(ctx: &mut DrillContext<'_>) -> Result<()> {
@@ -122,18 +122,19 @@ fn run_operations(ctx: &mut DrillContext<'_>) -> Result<()> {
 /// others chosen by the seed, in random order.
 fn choose_operations(ctx: &mut DrillContext<'_>, victim: &str) -> Result<Vec<Operation>> {
     let (nodes, managers) = (ctx.cluster.nodes()?, ctx.cluster.managers()?);
-    let others = |of: &[String]| of.iter().filter(|node| *node != victim).cloned().collect::<Vec<_>>();
+    let without_victim =
+        |of: &[String]| of.iter().filter(|node| *node != victim).cloned().collect::<Vec<_>>();
     let workers: Vec<String> = nodes.iter().filter(|node| !managers.contains(node)).cloned().collect();
     // The first unaffected node is the source of the requests.
-    let mut drainable = others(&nodes);
+    let mut drainable = without_victim(&nodes);
     drainable.retain(|node| *node != ctx.unaffected[0]);
     let mut one_of = |candidates: Vec<String>| {
         let chosen = ctx.random_below(candidates.len());
         candidates.get(chosen).cloned().context("the lab has too few nodes")
     };
-    let mut more = vec![
+    let mut extra_operations = vec![
         Operation::PromoteTemporarily(one_of(workers)?),
-        Operation::DemoteTemporarily(one_of(others(&managers))?),
+        Operation::DemoteTemporarily(one_of(without_victim(&managers))?),
         Operation::Maintenance(one_of(drainable)?),
         Operation::Backup,
         Operation::Cron,
@@ -142,10 +143,10 @@ fn choose_operations(ctx: &mut DrillContext<'_>, victim: &str) -> Result<Vec<Ope
     ];
     let mut chosen = vec![Operation::Rotate];
     // Restart some managers, but rarely all, so that long-lived in-memory state is tested too.
-    let mut restarted = others(&nodes);
+    let mut restarted = without_victim(&nodes);
     restarted.retain(|_| ctx.random_below(2) == 0);
     if restarted.is_empty() {
-        restarted.extend(others(&managers).pop());
+        restarted.extend(without_victim(&managers).pop());
     }
     chosen.push(Operation::Restart(restarted));
     chosen.push(match ctx.random_below(2) {
@@ -153,7 +154,7 @@ fn choose_operations(ctx: &mut DrillContext<'_>, victim: &str) -> Result<Vec<Ope
         _ => Operation::Stack,
     });
     while chosen.len() < OPERATIONS {
-        chosen.push(more.remove(ctx.random_below(more.len())));
+        chosen.push(extra_operations.remove(ctx.random_below(extra_operations.len())));
     }
     for last in (1..chosen.len()).rev() {
         chosen.swap(last, ctx.random_below(last + 1));
@@ -253,22 +254,23 @@ fn wait_until_ready(cluster: TestCluster<'_>, managers: &[String], node: &str) -
     })
 }
 
-/// Waits until a node is a Raft voter, or is not, according to `wanted`.
+/// Waits until a node is a Raft voter, or is not, according to `should_vote`.
 fn wait_for_voter_status(
     cluster: TestCluster<'_>,
     managers: &[String],
     node: &str,
-    wanted: bool,
+    should_vote: bool,
 ) -> Result<()> {
     cluster.wait_until(
-        &format!("{node} {}", if wanted { "is a voter" } else { "is not a voter" }),
+        &format!("{node} {}", if should_vote { "is a voter" } else { "is not a voter" }),
         WAIT_TIMEOUT,
         || {
             let stdout = cluster.run_on_any(managers, &["status", "--format", "json"])?;
             let status: serde_json::Value = serde_json::from_str(&stdout).context("status is not JSON")?;
-            let all = status["Managers"].as_array().cloned().unwrap_or_default();
-            let is_voter = all.iter().any(|manager| manager["Hostname"] == node && manager["Voter"] == true);
-            ensure!(is_voter == wanted, "the managers are {all:?}");
+            let members = status["Managers"].as_array().cloned().unwrap_or_default();
+            let is_voter =
+                members.iter().any(|manager| manager["Hostname"] == node && manager["Voter"] == true);
+            ensure!(is_voter == should_vote, "the managers are {members:?}");
             Ok(())
         },
     )
@@ -290,14 +292,14 @@ fn join_and_leave(cluster: TestCluster<'_>, managers: &[String]) -> Result<()> {
         Ok(())
     });
     let joined = joined.and_then(|()| wait_until_ready(cluster, managers, name));
-    let gone = cluster.execute(name, &["leave", "--force"]).map(drop).and_then(|()| {
+    let removal = cluster.execute(name, &["leave", "--force"]).map(drop).and_then(|()| {
         cluster.wait_until(&format!("{name} is removed from the cluster"), WAIT_TIMEOUT, || {
-            let known = cluster.run_on_any(managers, &["node", "ls", "--format", "{{.Hostname}}"])?;
-            if known.lines().any(|node| node == name) {
+            let hostnames = cluster.run_on_any(managers, &["node", "ls", "--format", "{{.Hostname}}"])?;
+            if hostnames.lines().any(|node| node == name) {
                 cluster.execute(&managers[0], &["node", "rm", "--force", name])?;
             }
             Ok(())
         })
     });
-    joined.and(gone).and(cluster.lab()?.shrink(&names))
+    joined.and(removal).and(cluster.lab()?.shrink(&names))
 }

@@ -59,22 +59,25 @@ impl Fault {
 
     pub(super) fn inject(self, ctx: &DrillContext<'_>, node: &str) -> Result<()> {
         let lab = ctx.cluster.lab()?;
-        let others = || -> Result<Vec<String>> {
+        let other_nodes = || -> Result<Vec<String>> {
             Ok(ctx.cluster.nodes()?.into_iter().filter(|other| other != node).collect())
         };
         match self {
             Self::DaemonKilled => lab.daemon_kill(node),
             Self::PowerOff => lab.kill(node),
             Self::Freeze => lab.pause(node),
-            Self::Partition => others()?
+            Self::Partition => other_nodes()?
                 .iter()
                 .try_for_each(|other| lab.cut(other, node).and_then(|()| lab.cut(node, other))),
-            Self::InboundBlocked => others()?.iter().try_for_each(|other| lab.cut(other, node)),
+            Self::InboundBlocked => other_nodes()?.iter().try_for_each(|other| lab.cut(other, node)),
             Self::BadLinks => {
-                let both =
+                let both_directions =
                     |other: &String| [(node.to_owned(), other.clone()), (other.clone(), node.to_owned())];
-                let ends: Vec<(String, String)> = others()?.iter().flat_map(both).collect();
-                lab.links(&ends, Link { loss: 1_000, delay_us: 30_000, jitter_us: 10_000, ..Link::default() })
+                let links: Vec<(String, String)> = other_nodes()?.iter().flat_map(both_directions).collect();
+                lab.links(
+                    &links,
+                    Link { loss: 1_000, delay_us: 30_000, jitter_us: 10_000, ..Link::default() },
+                )
             }
             Self::SlowDisk => lab.set_disk(node, Disk::Slow(2)),
             Self::ClockSkew => lab.set_clock(node, 40 * 60 * 1000),

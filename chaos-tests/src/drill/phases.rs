@@ -182,13 +182,13 @@ impl DrillContext<'_> {
         thread::scope(|scope| {
             let (cluster, query_managers, drill_start) =
                 (self.cluster, self.load_targets.query_managers.clone(), self.drill_start);
-            let (shared_samples, ended) = (samples.clone(), stop.clone());
+            let (shared_samples, sampler_stop) = (samples.clone(), stop.clone());
             scope.spawn(move || {
-                sample_cluster(cluster, &query_managers, drill_start, &shared_samples, &ended)
+                sample_cluster(cluster, &query_managers, drill_start, &shared_samples, &sampler_stop)
             });
-            let done = self.inject_and_repair(drill, rounds);
+            let result = self.inject_and_repair(drill, rounds);
             stop.store(true, Ordering::Relaxed);
-            done
+            result
         })?;
         self.verify()
     }
@@ -202,14 +202,14 @@ impl DrillContext<'_> {
         if self.unaffected.is_empty() {
             self.unaffected.clone_from(&nodes);
         }
-        let left: Vec<String> =
+        let unaffected_managers: Vec<String> =
             managers.iter().filter(|node| self.unaffected.contains(node)).cloned().collect();
-        if !left.is_empty() {
-            self.query_managers = left;
+        if !unaffected_managers.is_empty() {
+            self.query_managers = unaffected_managers;
         }
         let at = |port: u16| {
-            let of = |node: &String| Ok(SocketAddr::new(cluster.address(node)?.into(), port));
-            self.unaffected.iter().map(of).collect::<Result<Vec<SocketAddr>>>()
+            let address_of = |node: &String| Ok(SocketAddr::new(cluster.address(node)?.into(), port));
+            self.unaffected.iter().map(address_of).collect::<Result<Vec<SocketAddr>>>()
         };
         *lock(&self.load_targets.published) = at(PORT)?;
         *lock(&self.load_targets.gateways) = at(GATEWAY_PORT)?;
@@ -275,8 +275,8 @@ impl DrillContext<'_> {
             cluster.run_on_any(&self.query_managers, &["service", "ls", "--format", "{{.Name}}"])?;
         if existing.lines().all(|line| line != name) {
             let args = ["service", "create", "--detach", "--name", &name, "--constraint", &constraint];
-            let rest = ["--network", NETWORK, "rswarm/demo"];
-            cluster.execute(&self.manager()?, &[&args[..], &rest].concat())?;
+            let extra_args = ["--network", NETWORK, "rswarm/demo"];
+            cluster.execute(&self.manager()?, &[&args[..], &extra_args].concat())?;
         }
         let tasks = cluster.wait_for_running(&self.query_managers, &name, 1, RECOVERY_TIMEOUT)?;
         let process = self.containers_of(&tasks)?.into_values().next().context("the probe has no process")?;
@@ -288,8 +288,9 @@ impl DrillContext<'_> {
     /// Writes through every manager that is not a victim, and reads through all of them.
     fn start_writes_and_reads(&mut self) -> Result<()> {
         let (cluster, writers) = (self.cluster, self.load_targets.writers.clone());
-        let all = cluster.managers()?;
-        let readers = all.iter().map(|node| cluster.caller(node)).collect::<Result<Vec<DaemonClient>>>()?;
+        let all_managers = cluster.managers()?;
+        let readers =
+            all_managers.iter().map(|node| cluster.caller(node)).collect::<Result<Vec<DaemonClient>>>()?;
         let (history, run) = (self.history.clone(), millis(self.drill_start.elapsed()));
         let (timeout, pause) =
             (CALL_TIMEOUT * cluster.time_scale, self.load.write_pause * cluster.time_scale);
@@ -343,12 +344,12 @@ impl DrillContext<'_> {
         self.streams.values_mut().for_each(Stream::stop);
     }
 
-    fn wait_for_load(&self, when: &str) -> Result<()> {
+    fn wait_for_load(&self, phase: &str) -> Result<()> {
         let max_wait = LOAD_TIMEOUT * self.cluster.time_scale;
-        let each = |(name, stream): (&&str, &Stream)| {
-            stream.wait_for_successes(SUCCESSES_MIN, max_wait).with_context(|| format!("{name}, {when}"))
+        let wait_for_stream = |(name, stream): (&&str, &Stream)| {
+            stream.wait_for_successes(SUCCESSES_MIN, max_wait).with_context(|| format!("{name}, {phase}"))
         };
-        self.streams.iter().try_for_each(each)
+        self.streams.iter().try_for_each(wait_for_stream)
     }
 
     fn run_round(&mut self, drill: &Drill) -> Result<()> {
@@ -426,18 +427,19 @@ impl DrillContext<'_> {
         if let Some(first) = violations.into_iter().next() {
             self.problems.push(first);
         }
-        let listed =
+        let service_names =
             self.cluster.run_on_any(&self.query_managers, &["service", "ls", "--format", "{{.Name}}"])?;
         let (cluster, query_managers) = (self.cluster, self.query_managers.clone());
-        let services: Vec<&str> = listed.lines().filter(|name| !name.starts_with(WRITE_PREFIX)).collect();
+        let services: Vec<&str> =
+            service_names.lines().filter(|name| !name.starts_with(WRITE_PREFIX)).collect();
         let left = cluster.wait_until("no orphaned containers remain", Duration::from_secs(20), || {
             let existing: BTreeSet<String> = cluster.containers()?.into_keys().collect();
-            let mut wanted = BTreeSet::new();
+            let mut expected = BTreeSet::new();
             for service in &services {
                 let tasks = cluster.tasks(&query_managers, service)?;
-                wanted.extend(tasks.into_iter().filter(Task::is_wanted).map(|task| task.id));
+                expected.extend(tasks.into_iter().filter(Task::is_wanted).map(|task| task.id));
             }
-            let left: Vec<&String> = existing.difference(&wanted).collect();
+            let left: Vec<&String> = existing.difference(&expected).collect();
             ensure!(left.is_empty(), "containers of {left:?}");
             Ok(())
         });
@@ -462,8 +464,9 @@ impl DrillContext<'_> {
     fn remove(&self, keep: impl Fn(&str) -> bool) -> Result<()> {
         let manager = self.manager()?;
         let names = self.cluster.query(&manager, &["service", "ls", "--format", "{{.Name}}"])?;
-        let own: Vec<&str> = names.lines().filter(|name| name.starts_with("drill-") && !keep(name)).collect();
-        for batch in own.chunks(100) {
+        let drill_objects: Vec<&str> =
+            names.lines().filter(|name| name.starts_with("drill-") && !keep(name)).collect();
+        for batch in drill_objects.chunks(100) {
             self.cluster.execute(&manager, &[&["service", "rm"], batch].concat())?;
         }
         Ok(())
@@ -529,13 +532,13 @@ impl DrillContext<'_> {
     /// failed.
     pub fn measure(
         &mut self,
-        what: &str,
+        name: &str,
         value: f64,
         unit: &'static str,
         target: Option<f64>,
         limit: Option<f64>,
     ) {
-        self.measure_as(format!("{}.{what}", self.drill), value, unit, target, limit);
+        self.measure_as(format!("{}.{name}", self.drill), value, unit, target, limit);
     }
 
     /// Records a result that has the same name in several drills.
@@ -552,10 +555,10 @@ impl DrillContext<'_> {
     }
 
     /// Records a duration, in milliseconds. Slow nodes may take longer.
-    pub fn measure_time(&mut self, what: &str, time: Duration, target: f64, limit: f64) {
+    pub fn measure_time(&mut self, name: &str, time: Duration, target: f64, limit: f64) {
         let time_scale = f64::from(self.cluster.time_scale);
         self.measure(
-            what,
+            name,
             time.as_secs_f64() * 1e3,
             "ms",
             Some(target * time_scale),
@@ -563,9 +566,9 @@ impl DrillContext<'_> {
         );
     }
 
-    /// Records a drill failure if `holds` is false.
-    pub fn expect(&mut self, holds: bool, message: impl Into<String>) {
-        if !holds {
+    /// Records a drill failure if `condition` is false.
+    pub fn expect(&mut self, condition: bool, message: impl Into<String>) {
+        if !condition {
             self.problems.push(message.into());
         }
     }
@@ -646,12 +649,12 @@ impl DrillContext<'_> {
     /// Waits until every request sent so far has succeeded or failed.
     pub fn wait_for_in_flight(&mut self) {
         let max_wait = load::IN_FLIGHT_TIMEOUT * self.cluster.time_scale;
-        let left = self
+        let unfinished = self
             .streams
             .iter()
             .filter_map(|(name, stream)| Some((*name, stream.wait_for_in_flight(max_wait).err()?)));
-        let left: Vec<String> = left.map(|(name, error)| format!("{name}: {error:#}")).collect();
-        self.problems.extend(left);
+        let unfinished: Vec<String> = unfinished.map(|(name, error)| format!("{name}: {error:#}")).collect();
+        self.problems.extend(unfinished);
     }
 
     /// Waits until `count` requests sent from now on have succeeded on each path.
@@ -727,17 +730,17 @@ impl DrillContext<'_> {
     }
 
     /// As [`DrillContext::measure_failures`] with a name of its own, for one of several parts of a drill.
-    pub fn measure_phase_failures(&mut self, what: &str, since: Duration, target: f64, limit: f64) {
+    pub fn measure_phase_failures(&mut self, name: &str, since: Duration, target: f64, limit: f64) {
         self.wait_for_in_flight();
         let counts = |record: &RequestRecord| record.ends_after(since);
         self.measure_failure_rate(
             "published port",
-            &format!("{what}_published_failed"),
+            &format!("{name}_published_failed"),
             &counts,
             target,
             limit,
         );
-        self.measure_failure_rate("virtual IP", &format!("{what}_vip_failed"), &counts, target, limit);
+        self.measure_failure_rate("virtual IP", &format!("{name}_vip_failed"), &counts, target, limit);
     }
 
     /// As [`DrillContext::measure_failures`], for published ports alone.
@@ -815,8 +818,10 @@ impl DrillContext<'_> {
         let entries = fs::read_dir(&networks).with_context(|| format!("cannot read {}", networks.display()));
         for entry in entries?.flatten() {
             let tracked = Conntrack::open(&Netns::open(&entry.path())?)?.list()?;
-            let into = tracked.iter().filter(|one| one.dnat && addresses.contains(&one.reply.source));
-            ports.extend(into.map(|one| one.original.source_port));
+            let into = tracked
+                .iter()
+                .filter(|connection| connection.dnat && addresses.contains(&connection.reply.source));
+            ports.extend(into.map(|connection| connection.original.source_port));
         }
         Ok(ports)
     }

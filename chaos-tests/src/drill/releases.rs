@@ -59,8 +59,8 @@ pub fn bad_release(ctx: &mut DrillContext<'_>) -> Result<()> {
 
 fn release_and_watch(ctx: &mut DrillContext<'_>, repository: &GitServer) -> Result<()> {
     let (cluster, managers) = (ctx.cluster, ctx.query_managers.clone());
-    let wait_for_output = |what: &str, args: &[&str], expected: &str| {
-        cluster.wait_until(what, TIMEOUT, || {
+    let wait_for_output = |description: &str, args: &[&str], expected: &str| {
+        cluster.wait_until(description, TIMEOUT, || {
             let output = cluster.run_on_any(&managers, args)?;
             ensure!(output.contains(expected), "{output}");
             Ok(())

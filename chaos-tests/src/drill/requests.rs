@@ -48,16 +48,16 @@ impl RequestPlan {
     pub fn send_until_closed(&self, drill_start: Instant, recorder: &Arc<Recorder>) {
         while !recorder.is_closed() {
             let source_network = self.source_network();
-            let done = match &source_network {
+            let result = match &source_network {
                 _ if self.target(0).is_none() => Err("there is no target".to_owned()),
                 Ok(None) => self.send_from(drill_start, recorder, None),
                 Ok(Some(netns)) => {
                     let record = netns.run(|| self.send_from(drill_start, recorder, Some(netns)));
-                    record.map_err(|error| error.to_string()).and_then(|done| done)
+                    record.map_err(|error| error.to_string()).and_then(|result| result)
                 }
                 Err(reason) => Err(reason.clone()),
             };
-            if let Err(reason) = done {
+            if let Err(reason) = result {
                 let at = drill_start.elapsed();
                 recorder.push(
                     RequestRecord { at, elapsed: Duration::ZERO, ok: false, opened: None, port: 0 },
@@ -100,12 +100,12 @@ impl RequestPlan {
                 }
                 if last_poll.elapsed() > POLL_INTERVAL {
                     last_poll = Instant::now();
-                    let same = match (from, self.source_network()) {
+                    let is_same_netns = match (from, self.source_network()) {
                         (Some(from), Ok(Some(now))) => from.is_same(&now),
                         (None, Ok(None)) => true,
                         _ => false,
                     };
-                    if !same {
+                    if !is_same_netns {
                         break;
                     }
                 }

@@ -100,7 +100,7 @@ pub struct Distribution {
 
 impl Distribution {
     pub fn add(&mut self, value: f64, unit: &str, target: Option<f64>) {
-        let index = self.values.partition_point(|known| *known <= value);
+        let index = self.values.partition_point(|existing| *existing <= value);
         self.values.insert(index, value);
         (self.unit, self.target) = (unit.to_owned(), target);
     }
@@ -130,16 +130,16 @@ pub fn rounded(value: f64) -> f64 {
 impl Report {
     /// The results in the order in which they were first measured.
     pub fn results(&self) -> Vec<(&str, Distribution)> {
-        let mut found: Vec<(&str, Distribution)> = Vec::new();
+        let mut distributions: Vec<(&str, Distribution)> = Vec::new();
         for line in &self.lines {
-            let known = found.iter().position(|(goal, _)| *goal == line.goal);
-            let index = known.unwrap_or_else(|| {
-                found.push((&line.goal, Distribution::default()));
-                found.len() - 1
+            let position = distributions.iter().position(|(goal, _)| *goal == line.goal);
+            let index = position.unwrap_or_else(|| {
+                distributions.push((&line.goal, Distribution::default()));
+                distributions.len() - 1
             });
-            found[index].1.add(line.value, line.unit, line.target);
+            distributions[index].1.add(line.value, line.unit, line.target);
         }
-        found
+        distributions
     }
 
     /// Whether the guarantee held.
@@ -176,8 +176,8 @@ impl fmt::Display for Report {
         };
         writeln!(f, "{}: {verdict}", self.drill)?;
         writeln!(f, "  promise: {}", self.promise)?;
-        for (goal, measured) in &results {
-            let name = goal.strip_prefix(self.drill).unwrap_or(goal).trim_start_matches('.');
+        for (metric, measured) in &results {
+            let name = metric.strip_prefix(self.drill).unwrap_or(metric).trim_start_matches('.');
             write!(f, "  {name:<28} {:>10} {:<8}", rounded(measured.percentile(50)), measured.unit)?;
             if measured.count() > 1 {
                 let max = rounded(measured.percentile(100));
@@ -234,12 +234,13 @@ pub fn machine_of(lab: &Lab) -> String {
 /// The commit of the sources in the current directory, or `unknown`.
 pub fn commit() -> String {
     let read = |path: &Path| std::fs::read_to_string(path).ok().map(|text| text.trim().to_owned());
-    let here = std::env::current_dir().unwrap_or_default();
-    let found = here.ancestors().map(|path| path.join(".git")).find(|path| path.exists()).and_then(|git| {
-        let own = if git.is_dir() { git } else { read(&git)?.strip_prefix("gitdir: ")?.into() };
+    let cwd = std::env::current_dir().unwrap_or_default();
+    let found = cwd.ancestors().map(|path| path.join(".git")).find(|path| path.exists()).and_then(|git| {
+        let git_dir = if git.is_dir() { git } else { read(&git)?.strip_prefix("gitdir: ")?.into() };
         // A linked worktree shares the refs of the main one.
-        let common = read(&own.join("commondir")).map_or_else(|| own.clone(), |common| own.join(common));
-        let head = read(&own.join("HEAD"))?;
+        let common =
+            read(&git_dir.join("commondir")).map_or_else(|| git_dir.clone(), |common| git_dir.join(common));
+        let head = read(&git_dir.join("HEAD"))?;
         let Some(name) = head.strip_prefix("ref: ") else { return Some(head) };
         read(&common.join(name)).or_else(|| {
             let packed = read(&common.join("packed-refs"))?;

@@ -51,8 +51,8 @@ pub fn ca_rotation(ctx: &mut DrillContext<'_>) -> Result<()> {
         Ok(())
     })?;
     ctx.note(&format!("the rotation waits for {worker} after {:.2?}", ctx.now() - started_at));
-    let still = root_certificate(ctx, &manager)?;
-    ctx.expect(still == now, format!("the old root was dropped without {worker}"));
+    let current_root = root_certificate(ctx, &manager)?;
+    ctx.expect(current_root == now, format!("the old root was dropped without {worker}"));
     ctx.note(&format!("{worker} comes back"));
     cluster.lab()?.start(&worker)?;
     ctx.cluster.wait_until("the rotation completes", WAIT_TIMEOUT, || {

@@ -83,7 +83,7 @@ impl Trials {
     /// Keeps the rows of an earlier page for drills and benchmarks without new results.
     pub fn keep(&mut self, page: &str) {
         let mut table = None;
-        let each = |list: &str, separator| {
+        let split_list = |list: &str, separator| {
             list.trim_end_matches('.').split(separator).map(str::to_owned).collect::<Vec<_>>()
         };
         for line in page.lines() {
@@ -93,23 +93,23 @@ impl Trials {
             } else if let (Some(table), Some((name, _))) = (table, row) {
                 self.kept[table].push((name.to_owned(), line.to_owned()));
             } else if let Some(commits) = line.strip_prefix(COMMIT_PREFIX) {
-                self.commits.extend(each(commits, ", "));
+                self.commits.extend(split_list(commits, ", "));
             } else if let Some(machines) = line.strip_prefix(MACHINES_PREFIX) {
-                self.machines.extend(each(machines, "; "));
+                self.machines.extend(split_list(machines, "; "));
             }
         }
     }
 
     /// One of the [`TABLES`]: new rows, and those that are kept, by name.
-    fn table(&self, at: usize, own: impl Iterator<Item = (String, String)>) -> String {
-        let mut rows: Vec<(String, String)> = own.collect();
+    fn table(&self, at: usize, new_rows: impl Iterator<Item = (String, String)>) -> String {
+        let mut rows: Vec<(String, String)> = new_rows.collect();
         // Most results are named after their drill; if two drills share a result's name, each has its row.
         let is_new = |name: &str| {
             let drill = name.split('.').next().unwrap_or(name);
-            at < 2 && self.drills.contains_key(drill) || rows.iter().any(|(own, _)| own == name)
+            at < 2 && self.drills.contains_key(drill) || rows.iter().any(|(new_rows, _)| new_rows == name)
         };
-        let kept: Vec<_> = self.kept[at].iter().filter(|(name, _)| !is_new(name)).cloned().collect();
-        rows.extend(kept);
+        let retained_rows: Vec<_> = self.kept[at].iter().filter(|(name, _)| !is_new(name)).cloned().collect();
+        rows.extend(retained_rows);
         if rows.is_empty() {
             return String::new();
         }
@@ -200,11 +200,11 @@ pub fn render(trials: &Trials) -> String {
     let (commits, machines) = (listed(&trials.commits, ", "), listed(&trials.machines, "; "));
     let _ = writeln!(text, "\n{COMMIT_PREFIX}{commits}.\n{MACHINES_PREFIX}{machines}.\n");
     let drills = trials.drills.iter().map(|(name, summary)| {
-        let kept =
+        let verdict =
             if summary.failed == 0 { "yes".to_owned() } else { format!("**no**, {} failed", summary.failed) };
         let seeds: Vec<String> = summary.seeds.iter().map(u64::to_string).collect();
         let (promise, count, seeds) = (&summary.promise, summary.trials, seeds.join(", "));
-        (name.clone(), format!("| {name} | {promise} | {kept} | {count} | {seeds} |"))
+        (name.clone(), format!("| {name} | {promise} | {verdict} | {count} | {seeds} |"))
     });
     text.push_str(&trials.table(0, drills));
     let results = trials.drills.values().flat_map(|summary| &summary.results).map(|(goal, measured)| {
@@ -221,7 +221,9 @@ pub fn render(trials: &Trials) -> String {
     text.push_str(&trials.table(1, results));
     let figures = trials.figures.iter().filter_map(|(goal, runs)| {
         let first = runs.first()?;
-        let listed = |each: &dyn Fn(&Figure) -> String| runs.iter().map(each).collect::<Vec<_>>().join(", ");
+        let listed = |format_figure: &dyn Fn(&Figure) -> String| {
+            runs.iter().map(format_figure).collect::<Vec<_>>().join(", ")
+        };
         let missed = if runs.iter().any(|run| run.met() == Some(false)) { ", **missed**" } else { "" };
         let target = first.target.as_deref().unwrap_or("-").replace("<=", "≤ ").replace(">=", "≥ ");
         let (values, counts) =

@@ -113,18 +113,18 @@ fn race(dialer: &Daemon, peer: &Daemon) -> Result<()> {
 
 /// Requests a page from every node's task in the container of every other node's task.
 fn check_pairs(ctx: &DrillContext<'_>) -> Result<()> {
-    let (cluster, mut ends) = (ctx.cluster, Vec::new());
+    let (cluster, mut endpoints) = (ctx.cluster, Vec::new());
     let containers = cluster.containers()?;
     for task in cluster.tasks(&ctx.query_managers, SERVICE)?.into_iter().filter(|task| task.runs()) {
         let pid = containers.get(&task.id).with_context(|| format!("{} has no container", task.name))?;
         let routes = fs::read_to_string(format!("/proc/{pid}/net/fib_trie"))?;
         let address = local_addresses(&routes).into_iter().find(|address| !address.is_loopback());
         let netns = Netns::open(Path::new(&format!("/proc/{pid}/ns/net")))?;
-        ends.push((task.node, netns, address.context("a container has no address")?));
+        endpoints.push((task.node, netns, address.context("a container has no address")?));
     }
-    ensure!(ends.len() == cluster.nodes()?.len(), "only {} nodes run a task", ends.len());
-    for (from, netns, _) in &ends {
-        for (to, _, address) in ends.iter().filter(|(to, ..)| to != from) {
+    ensure!(endpoints.len() == cluster.nodes()?.len(), "only {} nodes run a task", endpoints.len());
+    for (from, netns, _) in &endpoints {
+        for (to, _, address) in endpoints.iter().filter(|(to, ..)| to != from) {
             netns.run(|| get(*address))?.with_context(|| format!("{from} does not reach {to}"))?;
         }
     }

@@ -67,8 +67,9 @@ fn make_moves(ctx: &mut DrillContext<'_>, volume: &str, address: IpAddr) -> Resu
     let (cluster, mut move_duration) = (ctx.cluster, Duration::ZERO);
     for number in 0..MOVES {
         let source = cluster.wait_for_running(&ctx.query_managers, SERVICE, 1, TIMEOUT)?.remove(0).node;
-        let others: Vec<String> = cluster.nodes()?.into_iter().filter(|node| *node != source).collect();
-        let target = others.get(ctx.random_below(others.len())).context("the lab has only one node")?;
+        let other_nodes: Vec<String> = cluster.nodes()?.into_iter().filter(|node| *node != source).collect();
+        let target =
+            other_nodes.get(ctx.random_below(other_nodes.len())).context("the lab has only one node")?;
         let faults = [(2, Victim::Source), (5, Victim::Target), (8, Victim::Leader)];
         let victim = faults.into_iter().find(|(at, _)| *at == number).map(|(_, victim)| victim);
         let (manager, leader) = (ctx.manager()?, ctx.leader()?);

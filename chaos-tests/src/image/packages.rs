@@ -32,10 +32,10 @@ pub fn package_files(packages: &[(&str, &str)], tools: &[&str]) -> Result<Result
         if names.is_empty() {
             return Ok(Err(format!("this needs the Debian package {install}")));
         }
-        let listed = stdout_of(Command::new("dpkg-query").arg("--listfiles").args(names))?;
+        let listing = stdout_of(Command::new("dpkg-query").arg("--listfiles").args(names))?;
         let excluded = ["/doc/", "/man/", "/locale/", "/lintian/", "/bitcode/", "llvm"];
         let is_used = |path: &&str| !excluded.iter().any(|excluded| path.contains(excluded));
-        files.extend(listed.lines().filter(is_used).map(PathBuf::from));
+        files.extend(listing.lines().filter(is_used).map(PathBuf::from));
     }
     files.retain(|path| path.is_file());
     Ok(Ok(files))
@@ -77,13 +77,13 @@ pub fn image(name: &str, files: Vec<PathBuf>, texts: &[(&str, &str)]) -> Result<
         layer.append_data(&mut header, path, &[][..])?;
     }
     // Keyed by canonical path. Symlinks are followed, so each entry is a regular file.
-    let mut all: BTreeMap<PathBuf, PathBuf> = BTreeMap::new();
+    let mut all_files: BTreeMap<PathBuf, PathBuf> = BTreeMap::new();
     let needed = libraries(&files)?;
     for file in files.into_iter().chain(needed).chain(["/etc/passwd", "/etc/group"].map(PathBuf::from)) {
         let (Some(parent), Some(name)) = (file.parent(), file.file_name()) else { continue };
-        all.insert(parent.canonicalize()?.join(name), file);
+        all_files.insert(parent.canonicalize()?.join(name), file);
     }
-    for (target, file) in all {
+    for (target, file) in all_files {
         let (bytes, mode) = (fs::read(&file)?, fs::metadata(&file)?.permissions().mode());
         let mut header = entry(EntryType::Regular, mode & 0o777, bytes.len());
         layer.append_data(&mut header, target.strip_prefix("/")?, &bytes[..])?;

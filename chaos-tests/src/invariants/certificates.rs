@@ -20,10 +20,10 @@ fn is_routed(state: &State, host: &str) -> bool {
 pub(super) fn check_orders_resume(step: &Step<'_>) -> CheckResult {
     for change in &step.proposal.changes {
         let Change::SetCertificate { host, certificate: Some(next), .. } = change else { continue };
-        let former = step.before.certificate(host).and_then(|known| known.order.as_ref());
-        let Some(former) = former.filter(|order| !order.url.is_empty()) else { continue };
-        if next.order.as_ref().is_some_and(|order| order.key != former.key) {
-            return fail(format!("{} for {host} was abandoned for another order", former.url));
+        let previous_order = step.before.certificate(host).and_then(|certificate| certificate.order.as_ref());
+        let Some(previous_order) = previous_order.filter(|order| !order.url.is_empty()) else { continue };
+        if next.order.as_ref().is_some_and(|order| order.key != previous_order.key) {
+            return fail(format!("{} for {host} was abandoned for another order", previous_order.url));
         }
     }
     Ok(())
@@ -31,14 +31,18 @@ pub(super) fn check_orders_resume(step: &Step<'_>) -> CheckResult {
 
 /// Checks that a host with a route keeps its certificate until it expires.
 pub(super) fn check_retained(step: &Step<'_>) -> CheckResult {
-    let has_secret = |state: &State, known: &HostCertificate| {
-        known.secret.is_some_and(|secret| state.content(secret).is_some())
+    let has_secret = |state: &State, certificate: &HostCertificate| {
+        certificate.secret.is_some_and(|secret| state.content(secret).is_some())
     };
-    for known in step.before.certificates() {
-        let stays = step.after.certificate(&known.host).is_some_and(|known| has_secret(step.after, known));
-        let is_valid = has_secret(step.before, known) && known.expires_at > step.proposal.proposed_at;
-        if !stays && is_valid && is_routed(step.planned_from, &known.host) {
-            return fail(format!("{} has lost its certificate", known.host));
+    for certificate in step.before.certificates() {
+        let is_retained = step
+            .after
+            .certificate(&certificate.host)
+            .is_some_and(|certificate| has_secret(step.after, certificate));
+        let is_valid =
+            has_secret(step.before, certificate) && certificate.expires_at > step.proposal.proposed_at;
+        if !is_retained && is_valid && is_routed(step.planned_from, &certificate.host) {
+            return fail(format!("{} has lost its certificate", certificate.host));
         }
     }
     Ok(())

@@ -20,8 +20,8 @@ pub(super) fn check_payloads_exist(state: &State) -> CheckResult {
         }
     }
     for service in state.services() {
-        let earlier = service.previous.iter().map(|revision| &revision.spec);
-        for spec in earlier.chain([&service.spec]) {
+        let previous_specs = service.previous.iter().map(|revision| &revision.spec);
+        for spec in previous_specs.chain([&service.spec]) {
             if let Some(missing) = files(&spec.task).find(|payload| !existing.contains(payload)) {
                 return fail(format!("service {} references the missing payload {missing}", spec.name));
             }

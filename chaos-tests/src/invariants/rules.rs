@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 pub(super) fn is_tainted(node: &Node, placement: &Placement, effects: &[Effect]) -> bool {
     node.taints.iter().filter(|taint| effects.contains(&taint.effect)).any(|taint| {
         !placement.tolerations.iter().any(|tolerated| {
-            let is = |wanted: &Option<String>, is: &String| wanted.as_ref().is_none_or(|wanted| wanted == is);
+            let is = |expected: &Option<String>, is: &String| {
+                expected.as_ref().is_none_or(|expected| expected == is)
+            };
             is(&tolerated.key, &taint.key)
                 && is(&tolerated.value, &taint.value)
                 && tolerated.effect.is_none_or(|effect| effect == taint.effect)
@@ -19,10 +21,10 @@ pub(super) fn is_tainted(node: &Node, placement: &Placement, effects: &[Effect])
 
 /// The number of a service's tasks that stay on a node, without `except`.
 fn count_other_tasks(state: &State, node: NodeId, service: ServiceId, except: &Task) -> usize {
-    let stays = |task: &&std::sync::Arc<Task>| {
+    let is_other_replica = |task: &&std::sync::Arc<Task>| {
         task.service == service && task.id != except.id && task.is_live() && task.is_wanted()
     };
-    state.tasks_on(node).filter(stays).count()
+    state.tasks_on(node).filter(is_other_replica).count()
 }
 
 /// Checks a newly placed task's rules about colocated tasks, limited to those whose inputs only the leader can
@@ -37,12 +39,12 @@ pub(super) fn check_colocation(step: &Step<'_>) -> CheckResult {
             return fail(format!("{} was assigned to {}, which is tainted", task.name(), node.hostname));
         }
         let max = placement.max_per_node as usize;
-        let same = count_other_tasks(state, node.id, task.service, task);
-        if max > 0 && same >= max {
+        let replica_count = count_other_tasks(state, node.id, task.service, task);
+        if max > 0 && replica_count >= max {
             return fail(format!(
                 "{} is replica {} on {}, but the limit per node is {max}",
                 task.name(),
-                same + 1,
+                replica_count + 1,
                 node.hostname
             ));
         }
@@ -70,9 +72,9 @@ fn amount_in_use(state: &State, node: NodeId, kind: &str) -> u64 {
 pub(super) fn check_generic_resources(state: &State) -> CheckResult {
     for node in state.nodes() {
         for (kind, inventory) in &node.description.generic {
-            let (used, all) = (amount_in_use(state, node.id, kind), inventory.len());
-            if used > all {
-                return fail(format!("{} has {all} {kind}, of which {used} are claimed", node.hostname));
+            let (used, capacity) = (amount_in_use(state, node.id, kind), inventory.len());
+            if used > capacity {
+                return fail(format!("{} has {capacity} {kind}, of which {used} are claimed", node.hostname));
             }
             let GenericResource::Named(names) = inventory else { continue };
             let mut claimed = BTreeSet::new();
@@ -97,8 +99,8 @@ pub(super) fn allows_placement(state: &State, node: &Node, task: &Task) -> bool 
         && !is_tainted(node, placement, &[Effect::NoExecute, Effect::NoSchedule])
         && (max == 0 || count_other_tasks(state, node.id, task.service, task) < max)
         && task.spec.resources.generic.iter().all(|(kind, count)| {
-            let all = node.description.generic.get(kind).map_or(0, GenericResource::len);
-            amount_in_use(state, node.id, kind) + count <= all
+            let capacity = node.description.generic.get(kind).map_or(0, GenericResource::len);
+            amount_in_use(state, node.id, kind) + count <= capacity
         })
 }
 

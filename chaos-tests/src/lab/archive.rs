@@ -197,7 +197,7 @@ impl Lab {
         (record.internet, record.config) = (manifest.internet, manifest.config);
         record.subnet = Some(manifest.subnet);
         record.nodes = manifest.nodes.into_iter().map(|node| NodeRecord { init: None, ..node }).collect();
-        let has_node = |node: &String| record.nodes.iter().any(|one| one.name == *node);
+        let has_node = |node: &String| record.nodes.iter().any(|recorded| recorded.name == *node);
         let cuts = manifest.cuts.into_iter().filter(|cut| has_node(&cut.from) && has_node(&cut.to));
         let links = manifest.links.into_iter().filter(|link| has_node(&link.from) && has_node(&link.to));
         (record.cuts, record.links) = (cuts.collect(), links.collect());
@@ -261,8 +261,9 @@ impl<W: io::Write> ArchiveWriter<'_, W> {
         if !fs::symlink_metadata(from)?.is_dir() {
             return Ok(());
         }
-        let mut names: Vec<_> =
-            fs::read_dir(from)?.map(|entry| entry.map(|one| one.file_name())).collect::<Result<_, _>>()?;
+        let mut names: Vec<_> = fs::read_dir(from)?
+            .map(|entry| entry.map(|dir_entry| dir_entry.file_name()))
+            .collect::<Result<_, _>>()?;
         names.sort();
         names.iter().try_for_each(|name| self.append_tree(&from.join(name), &to.join(name)))
     }
@@ -285,10 +286,10 @@ impl<W: io::Write> ArchiveWriter<'_, W> {
             self.seen.insert((metadata.dev(), metadata.ino()), to.to_owned());
         }
         let attributes = read_xattrs(from)?;
-        let named: Vec<(String, String)> =
+        let pax_records: Vec<(String, String)> =
             attributes.iter().map(|(name, value)| (format!("{XATTR_PREFIX}{name}"), hex(value))).collect();
-        if !named.is_empty() {
-            let pairs = named.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+        if !pax_records.is_empty() {
+            let pairs = pax_records.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
             self.archive.append_pax_extensions(pairs)?;
         }
         if kind.is_file() {
@@ -316,18 +317,18 @@ fn read_xattrs(path: &Path) -> Result<Vec<(String, Vec<u8>)>> {
         Err(rustix::io::Errno::NOTSUP) => 0,
         Err(error) => return Err(error).context("cannot list extended attributes"),
     };
-    let mut found = Vec::new();
+    let mut xattrs = Vec::new();
     for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
         let mut value = vec![0; XATTR_MAX];
         let length = rustix::fs::lgetxattr(path, OsStr::from_bytes(name), &mut value);
         let length = length.context("cannot read extended attributes")?;
         value.truncate(length);
-        found.push((
+        xattrs.push((
             String::from_utf8(name.to_vec()).context("an extended attribute name is not valid UTF-8")?,
             value,
         ));
     }
-    Ok(found)
+    Ok(xattrs)
 }
 
 /// Extracts one entry below `root`. Neither its path nor an earlier symlink can make it escape.
@@ -367,12 +368,12 @@ fn extract_entry<R: Read>(root: &OwnedFd, path: &Path, entry: &mut tar::Entry<'_
         EntryType::Char | EntryType::Block | EntryType::Fifo => {
             let number = |part: Option<u32>| part.unwrap_or(0);
             let device = rustix::fs::makedev(number(header.device_major()?), number(header.device_minor()?));
-            let special = match kind {
+            let file_type = match kind {
                 EntryType::Char => FileType::CharacterDevice,
                 EntryType::Block => FileType::BlockDevice,
                 _ => FileType::Fifo,
             };
-            rustix::fs::mknodat(&parent, &name, special, Mode::RUSR | Mode::WUSR, device)?;
+            rustix::fs::mknodat(&parent, &name, file_type, Mode::RUSR | Mode::WUSR, device)?;
         }
         other => bail!("unsupported entry type {other:?}"),
     }
@@ -396,14 +397,15 @@ fn extract_entry<R: Read>(root: &OwnedFd, path: &Path, entry: &mut tar::Entry<'_
 
 fn entry_xattrs<R: Read>(entry: &mut tar::Entry<'_, R>) -> Result<Vec<(String, Vec<u8>)>> {
     let Some(extensions) = entry.pax_extensions()? else { return Ok(Vec::new()) };
-    let mut found = Vec::new();
+    let mut xattrs = Vec::new();
     for extension in extensions {
         let extension = extension?;
         if let Some(name) = extension.key().ok().and_then(|key| key.strip_prefix(XATTR_PREFIX)) {
-            found.push((name.to_owned(), unhex(extension.value_bytes()).context("an attribute is damaged")?));
+            xattrs
+                .push((name.to_owned(), unhex(extension.value_bytes()).context("an attribute is damaged")?));
         }
     }
-    Ok(found)
+    Ok(xattrs)
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -294,26 +294,26 @@ impl Hierarchies {
             return Self::default();
         }
         let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        let mut found = Self::default();
+        let mut mounts = Self::default();
         for line in table.lines() {
             let Some((left, right)) = line.split_once(" - ") else { continue };
             let Some(mount_point) = left.split(' ').nth(4).map(PathBuf::from) else { continue };
             let mut right = right.split(' ');
             match right.next() {
-                Some("cgroup2") if found.unified.is_none() => found.unified = Some(mount_point),
+                Some("cgroup2") if mounts.unified.is_none() => mounts.unified = Some(mount_point),
                 Some("cgroup") => {
                     let controllers = right.nth(1).unwrap_or_default();
                     if controllers.split(',').any(|name| name == "freezer") {
-                        found.freezer = Some(mount_point.clone());
+                        mounts.freezer = Some(mount_point.clone());
                     }
                     if controllers.split(',').any(|name| CONTROLLERS.contains(&name)) {
-                        found.v1.push(mount_point);
+                        mounts.v1.push(mount_point);
                     }
                 }
                 _ => {}
             }
         }
-        found
+        mounts
     }
 
     fn roots(&self) -> impl Iterator<Item = &PathBuf> {

@@ -84,10 +84,13 @@ pub(super) fn send_command_within(init: Process, command: &str, timeout: Duratio
 }
 
 /// Waits until `condition` holds, for at most [`OPERATION_TIMEOUT`].
-pub(super) fn eventually(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
+pub(super) fn eventually(description: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
     let deadline = Instant::now() + OPERATION_TIMEOUT;
     while !condition()? {
-        ensure!(Instant::now() <= deadline, "timed out after {OPERATION_TIMEOUT:?} waiting until {what}");
+        ensure!(
+            Instant::now() <= deadline,
+            "timed out after {OPERATION_TIMEOUT:?} waiting until {description}"
+        );
         thread::sleep(Duration::from_millis(2));
     }
     Ok(())
@@ -96,6 +99,6 @@ pub(super) fn eventually(what: &str, mut condition: impl FnMut() -> Result<bool>
 /// The last lines of a file, or nothing.
 pub(super) fn tail(path: &Path, lines: usize) -> String {
     let text = fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default();
-    let all: Vec<&str> = text.lines().collect();
-    all[all.len().saturating_sub(lines)..].join("\n")
+    let all_lines: Vec<&str> = text.lines().collect();
+    all_lines[all_lines.len().saturating_sub(lines)..].join("\n")
 }

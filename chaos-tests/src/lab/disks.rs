@@ -167,9 +167,9 @@ pub(super) fn remove(directory: &Path) -> Result<()> {
 fn mount_points_under(directory: &Path) -> Result<Vec<PathBuf>> {
     let table = fs::read_to_string("/proc/self/mountinfo").context("cannot read the mounts")?;
     let points = table.lines().filter_map(|line| line.split(' ').nth(4)).map(PathBuf::from);
-    let mut below: Vec<PathBuf> = points.filter(|mount_point| mount_point.starts_with(directory)).collect();
-    below.reverse();
-    Ok(below)
+    let mut nested: Vec<PathBuf> = points.filter(|mount_point| mount_point.starts_with(directory)).collect();
+    nested.reverse();
+    Ok(nested)
 }
 
 /// Detaches the disks of other nodes in a node's mount namespace: a copy there would keep them after their

@@ -24,11 +24,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub(super) fn members(init: Process) -> Vec<Process> {
     let namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
     let Some(node_namespace) = namespace(init.pid).filter(|_| init.is_alive()) else { return Vec::new() };
-    let all: BTreeMap<i32, Process> = process::all().map(|process| (process.pid, process)).collect();
+    let processes: BTreeMap<i32, Process> = process::all().map(|process| (process.pid, process)).collect();
     let parents: BTreeMap<i32, i32> =
-        all.keys().filter_map(|pid| Some((*pid, process::parent(*pid)?))).collect();
+        processes.keys().filter_map(|pid| Some((*pid, process::parent(*pid)?))).collect();
     let mut member_pids: BTreeSet<i32> =
-        all.keys().copied().filter(|pid| namespace(*pid).as_ref() == Some(&node_namespace)).collect();
+        processes.keys().copied().filter(|pid| namespace(*pid).as_ref() == Some(&node_namespace)).collect();
     loop {
         let children: Vec<i32> = parents
             .iter()
@@ -40,7 +40,7 @@ pub(super) fn members(init: Process) -> Vec<Process> {
         }
         member_pids.extend(children);
     }
-    member_pids.into_iter().filter_map(|pid| all.get(&pid).copied()).collect()
+    member_pids.into_iter().filter_map(|pid| processes.get(&pid).copied()).collect()
 }
 
 /// Stops all processes of a node, and returns once none runs any more.

@@ -160,9 +160,9 @@ fn init(arguments: &[OsString]) -> Result<ExitCode> {
 /// exists.
 pub(super) fn close_inherited() -> Result<()> {
     let open = fs::read_dir("/proc/self/fd").context("cannot list open files")?;
-    let numbers = open.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+    let fds = open.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     // Collected first: the descriptor of this listing is among them, and closed by then.
-    for number in numbers.filter(|number| *number > 2).collect::<Vec<_>>() {
+    for number in fds.filter(|number| *number > 2).collect::<Vec<_>>() {
         match close(number) {
             Ok(()) | Err(Errno::EBADF) => {}
             Err(error) => return Err(error).context("cannot close an inherited file"),

@@ -217,7 +217,7 @@ impl Options {
 
 /// The last value given for a node, or else for all nodes.
 fn setting_for<T: Copy>(settings: &[(Option<String>, T)], name: &str) -> Option<T> {
-    let lookup = |wanted: Option<&str>| settings.iter().rev().find(|(node, _)| node.as_deref() == wanted);
+    let lookup = |target: Option<&str>| settings.iter().rev().find(|(node, _)| node.as_deref() == target);
     lookup(Some(name)).or_else(|| lookup(None)).map(|(_, value)| *value)
 }
 

@@ -38,7 +38,7 @@ impl Lab {
             record.switch.into_iter().chain(record.nodes.iter().filter_map(|node| node.init))
         });
         let directory = self.directory.as_os_str().as_bytes();
-        let found = [
+        let helper_processes = [
             machine::SWITCH_COMMAND,
             machine::INIT_COMMAND,
             machine::ENTER_COMMAND,
@@ -46,7 +46,7 @@ impl Lab {
             egress::EGRESS_COMMAND,
         ]
         .map(|command| process::find_by_arguments(&[command.as_bytes(), directory]));
-        for switch in &found[0] {
+        for switch in &helper_processes[0] {
             // If the switch has exited, its veth pair is already gone. In a user namespace, both ends belong to the
             // user and are removed with their namespaces.
             if let Err(error) = switch::disconnect_host(*switch)
@@ -56,7 +56,7 @@ impl Lab {
                 return Err(error);
             }
         }
-        let processes: Vec<Process> = recorded.chain(found.into_iter().flatten()).collect();
+        let processes: Vec<Process> = recorded.chain(helper_processes.into_iter().flatten()).collect();
         for process in &processes {
             process.signal(Signal::KILL).with_context(|| format!("cannot kill process {}", process.pid))?;
         }

@@ -23,14 +23,14 @@ pub(super) const CONTAINERS_COMMAND: &str = "lab-containers";
 
 /// See [`CONTAINERS_COMMAND`].
 pub(super) fn print_containers() -> Result<ExitCode> {
-    let all = process::all().map(|process| process.pid).collect();
-    println!("{}", serde_json::to_string(&containers_among(all))?);
+    let pids = process::all().map(|process| process.pid).collect();
+    println!("{}", serde_json::to_string(&containers_among(pids))?);
     Ok(ExitCode::SUCCESS)
 }
 
 /// The init process of each task's container among `processes`, by task ID.
 pub fn containers_among(processes: Vec<i32>) -> BTreeMap<String, i32> {
-    let mut found = BTreeMap::new();
+    let mut containers = BTreeMap::new();
     for pid in processes {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         let mut variables = environment.split(|byte| *byte == 0);
@@ -38,10 +38,10 @@ pub fn containers_among(processes: Vec<i32>) -> BTreeMap<String, i32> {
         if let Some(task) = task {
             let task = String::from_utf8_lossy(task).into_owned();
             // A container's first process is the oldest.
-            found.entry(task).and_modify(|lowest: &mut i32| *lowest = (*lowest).min(pid)).or_insert(pid);
+            containers.entry(task).and_modify(|lowest: &mut i32| *lowest = (*lowest).min(pid)).or_insert(pid);
         }
     }
-    found
+    containers
 }
 
 /// The current state of a lab.
@@ -175,14 +175,14 @@ impl Lab {
         if !record.backend.is_vm() {
             return Ok(containers_among(self.processes()?));
         }
-        let mut found = BTreeMap::new();
+        let mut containers = BTreeMap::new();
         for node in record.nodes.iter().filter(|node| node.init.is_some_and(Process::is_alive)) {
             let output = self.node(&node.name).rswarm(&[CONTAINERS_COMMAND])?.ok()?;
             let report: BTreeMap<String, i32> = serde_json::from_str(&output)
                 .with_context(|| format!("cannot parse the container list of {}: {output}", node.name))?;
-            found.extend(report);
+            containers.extend(report);
         }
-        Ok(found)
+        Ok(containers)
     }
 
     /// The timeout multiplier, which allows for emulated CPUs.

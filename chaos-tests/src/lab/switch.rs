@@ -96,9 +96,9 @@ async fn claim_subnet(
     fixed: Option<Subnet>,
 ) -> Result<Option<Subnet>> {
     let routes = links.routes(false, None).await?;
-    let taken: Vec<_> = routes.iter().filter_map(|route| route.destination).collect();
+    let used_subnets: Vec<_> = routes.iter().filter_map(|route| route.destination).collect();
     let free = |subnet: &Subnet| {
-        taken.iter().all(|used| match used {
+        used_subnets.iter().all(|used| match used {
             (IpAddr::V4(base), length) => !subnet.overlaps((*base, *length)),
             _ => true,
         })

@@ -119,8 +119,8 @@ pub(crate) fn load_modules() -> Result<()> {
 fn bring_up(link: &str) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let here = rswarm_netoverlay::device::netns::Netns::current()?;
-        rswarm_netoverlay::device::link::Links::open(&here)?.set_up(link).await
+        let current_netns = rswarm_netoverlay::device::netns::Netns::current()?;
+        rswarm_netoverlay::device::link::Links::open(&current_netns)?.set_up(link).await
     })?;
     Ok(())
 }

@@ -138,10 +138,10 @@ impl AcmeServer {
         if self.should_fail(&host, faults_stopped) {
             return Err(OrderError { message: "the CA timed out".into(), ..OrderError::default() });
         }
-        let found = self.rng.pick(gateways).unwrap_or(false);
+        let is_served = self.rng.pick(gateways).unwrap_or(false);
         let order = self.order(url)?;
         if order.status == Status::Pending {
-            order.status = if found { Status::Valid } else { Status::Invalid };
+            order.status = if is_served { Status::Valid } else { Status::Invalid };
         }
         match order.status {
             Status::Invalid => Err(permanent_error("the challenge response was not found")),
@@ -156,8 +156,8 @@ impl AcmeServer {
 
     /// Validates an order's DNS record and then removes it. A previous leader may already have done so.
     pub(super) fn check_record(&mut self, url: &str, faults_stopped: bool) -> Result<(), OrderError> {
-        let found = self.records.remove(url);
-        self.check(url, &[found], faults_stopped)
+        let has_record = self.records.remove(url);
+        self.check(url, &[has_record], faults_stopped)
     }
 
     /// Issues the certificate of an order. A repeated request returns the same certificate.

@@ -29,8 +29,8 @@ impl World {
         if state.cluster()?.settings.acme.is_none() {
             return Some("no ACME server is configured".into());
         }
-        let (now, own) = (Timestamp(self.now).max(state.cluster_time()), user_managed_hosts(state));
-        let due = certificates::due_work(state, &own, now, Duration::ZERO);
+        let (now, user_hosts) = (Timestamp(self.now).max(state.cluster_time()), user_managed_hosts(state));
+        let due = certificates::due_work(state, &user_hosts, now, Duration::ZERO);
         let is_soon = due.next.is_some_and(|next| next.since(now) < IDLE_HORIZON);
         if is_soon || !due.hosts_to_order.is_empty() || !due.hosts_to_delete.is_empty() {
             return Some(format!("certificate work is pending: {due:?}"));
@@ -47,7 +47,7 @@ impl World {
             let domain = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
             let can_validate =
                 !host.starts_with("*.") || certificates::dns::find_solver(state, host).is_some();
-            let is_covered = own.contains(host) || domain.is_some_and(|domain| is_certified(&domain));
+            let is_covered = user_hosts.contains(host) || domain.is_some_and(|domain| is_certified(&domain));
             if can_validate && !is_covered && !is_certified(host) {
                 return Some(format!("{host} has no certificate: {:?}", state.certificate(host)));
             }
@@ -63,10 +63,13 @@ impl World {
         self.machines.iter().enumerate().find_map(|(m, machine)| {
             let node = state.node(machine.node?).filter(|node| node.status == NodeStatus::Ready)?;
             let is_wrong = |key: &&PayloadId| machine.payloads.contains(*key) != has_gateway(node);
-            let wrong = keys.iter().find(is_wrong)?;
+            let mismatched = keys.iter().find(is_wrong)?;
             let is_active = machine.power == Power::On && !machine.leaving;
             is_active.then(|| {
-                format!("m{m} has {:?}, which wrongly includes or omits the key {wrong}", machine.payloads)
+                format!(
+                    "m{m} has {:?}, which wrongly includes or omits the key {mismatched}",
+                    machine.payloads
+                )
             })
         })
     }

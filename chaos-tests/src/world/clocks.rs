@@ -67,12 +67,12 @@ impl World {
         let Some(replica) = machine.replica.as_ref().filter(|_| is_monotonic) else {
             return ClockReading::Wall(wall);
         };
-        let (seen, clock) = (replica.state.cluster_time(), &mut machine.clock);
+        let (cluster_time, clock) = (replica.state.cluster_time(), &mut machine.clock);
         let can_go_back = clock.is_synchronized && replica.state.feature_level() >= level::CLOCK_CORRECTION;
         let is_synchronized: &dyn Fn() -> bool = &|| can_go_back;
         let just_started = (now - clock.up_since < BOOT_WINDOW_MS).then_some(is_synchronized);
         let last = clock.last_reported.map(|(then, reported)| (Duration::from_millis(now - then), reported));
-        let time = monotonic::cluster_time_us(last, Timestamp(wall), seen, just_started);
+        let time = monotonic::cluster_time_us(last, Timestamp(wall), cluster_time, just_started);
         clock.last_reported = Some((now, time));
         ClockReading::Monotonic(Timestamp(time / 1_000))
     }
@@ -129,10 +129,10 @@ impl World {
     pub(super) fn set_clock(&mut self) {
         let leader = self.log.leader;
         let Some(rng) = self.clocks.as_mut().filter(|_| !self.faults_stopped) else { return };
-        let (pause, offset) = (rng.between(2_000, 15_000), random_offset(rng));
+        let (delay, offset) = (rng.between(2_000, 15_000), random_offset(rng));
         let any = rng.below(self.machines.len() as u64) as usize;
         let m = leader.filter(|_| rng.percent(50)).unwrap_or(any);
-        self.schedule(pause, Event::Clock);
+        self.schedule(delay, Event::Clock);
         self.step_clock(m, offset);
     }
 
@@ -155,9 +155,9 @@ impl World {
     }
 
     /// Corrects a machine's clock by NTP, unless it was powered off since the request.
-    pub(super) fn correct_clock(&mut self, m: MachineIndex, power: u64) {
+    pub(super) fn correct_clock(&mut self, m: MachineIndex, power_cycle: u64) {
         let machine = &mut self.machines[m];
-        if machine.outages == power {
+        if machine.outages == power_cycle {
             (machine.clock_offset, machine.clock.is_synchronized) = (0, true);
             self.note(|| format!("NTP corrects the clock of m{m}"));
         }

@@ -74,10 +74,10 @@ impl Roots {
             return Self::default();
         }
         let trusted = std::iter::once(cluster.ca_cert_pem.as_str()).chain(cluster.extra_trusted_roots());
-        let wanted = cluster.rotation.as_deref().filter(|rotation| rotation.signs);
+        let signing_rotation = cluster.rotation.as_deref().filter(|rotation| rotation.signs);
         Self {
             trusted: trusted.map(str::to_owned).collect(),
-            wanted: wanted.map(|rotation| rotation.digest.clone()),
+            wanted: signing_rotation.map(|rotation| rotation.digest.clone()),
         }
     }
 }
@@ -147,13 +147,13 @@ impl World {
         let (dialer, listener) = (&self.machines[from], &self.machines[to]);
         let frozen = dialer.frozen_dialer.as_ref().filter(|_| line == ConnectionKind::Log);
         let Some(caller) = frozen.or(dialer.credentials.as_ref()) else { return false };
-        let Some(called) = listener.credentials.as_ref() else { return false };
+        let Some(server_credentials) = listener.credentials.as_ref() else { return false };
         // An expired certificate still allows its own renewal and, between managers, the log: otherwise a
         // cluster that was off for longer than its certificates are valid would never recover.
         let allow_expired = line != ConnectionKind::Session
             && self.options.injected_bug != Some(InjectedBug::ExpiredIsShutOut);
-        caller.accepts(called, self.wall_clock(from), allow_expired)
-            && called.accepts(caller, self.wall_clock(to), allow_expired)
+        caller.accepts(server_credentials, self.wall_clock(from), allow_expired)
+            && server_credentials.accepts(caller, self.wall_clock(to), allow_expired)
     }
 
     /// Whether a manager can send another one entries of the log, or ask for its vote.
@@ -186,14 +186,14 @@ impl World {
 
     /// Applies the leader's roots on a node, which reports its progress while a root is replaced.
     pub(super) fn apply_roots(&mut self, m: MachineIndex, roots: Roots) {
-        let Some(own) = self.machines[m].credentials.as_mut() else { return };
+        let Some(credentials) = self.machines[m].credentials.as_mut() else { return };
         if roots.trusted.is_empty() {
             return;
         }
         let rotates = roots.trusted.len() > 1;
-        own.trusted = roots.trusted;
-        if own.trusted.first() == Some(&own.issuer) {
-            own.cross_signer = None;
+        credentials.trusted = roots.trusted;
+        if credentials.trusted.first() == Some(&credentials.issuer) {
+            credentials.cross_signer = None;
         }
         self.machines[m].agent.wanted_root = roots.wanted;
         if rotates {
@@ -204,16 +204,17 @@ impl World {
 
     fn renew_if_wanted(&mut self, m: MachineIndex) {
         let machine = &self.machines[m];
-        let Some(own) = machine.credentials.as_ref() else { return };
-        if machine.agent.wanted_root.as_ref().is_some_and(|wanted| *wanted != digest(&own.issuer)) {
-            let (boot, delay) = (machine.boot, 5 + own.serial % 20);
+        let Some(credentials) = machine.credentials.as_ref() else { return };
+        if machine.agent.wanted_root.as_ref().is_some_and(|root| *root != digest(&credentials.issuer)) {
+            let (boot, delay) = (machine.boot, 5 + credentials.serial % 20);
             self.schedule(delay, Event::Renew { m, boot });
         }
     }
 
     fn report_certificate(&mut self, m: MachineIndex) {
-        let Some(own) = self.machines[m].credentials.as_ref() else { return };
-        let (trusts, issuer) = (own.trusted.iter().map(|root| digest(root)).collect(), digest(&own.issuer));
+        let Some(credentials) = self.machines[m].credentials.as_ref() else { return };
+        let (trusts, issuer) =
+            (credentials.trusted.iter().map(|root| digest(root)).collect(), digest(&credentials.issuer));
         self.report_to_leader(m, NodeMessage::CertificateReport { trusts, issuer });
     }
 
@@ -259,8 +260,12 @@ impl World {
     /// Schedules the renewal of a certificate before it expires, but not sooner than `delay_min`.
     pub(super) fn schedule_renewal(&mut self, m: MachineIndex, delay_min: u64) {
         let machine = &self.machines[m];
-        let Some(own) = machine.credentials.as_ref() else { return };
-        let due = root_ca::time_until_renewal(&own.valid, own.serial % 1000, Timestamp(self.wall_clock(m)));
+        let Some(credentials) = machine.credentials.as_ref() else { return };
+        let due = root_ca::time_until_renewal(
+            &credentials.valid,
+            credentials.serial % 1000,
+            Timestamp(self.wall_clock(m)),
+        );
         // A later renewal needs no event: by then the run has ended, or the whole cluster was powered off and its
         // daemons restart.
         if due < Duration::from_secs(3600) {

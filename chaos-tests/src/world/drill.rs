@@ -48,9 +48,9 @@ pub fn drill(seed: u64, drill: Drill, options: &Options) -> DrillResult {
     match drill {
         Drill::NodeLoss | Drill::LeaderLoss => world.stop_daemon(victim, true),
         Drill::NodeCutOff => {
-            let others = (0..world.machines.len()).filter(|m| *m != victim);
+            let survivors = (0..world.machines.len()).filter(|m| *m != victim);
             let cut: BTreeSet<(MachineIndex, MachineIndex)> =
-                others.flat_map(|m| [(victim, m), (m, victim)]).collect();
+                survivors.flat_map(|m| [(victim, m), (m, victim)]).collect();
             world.cuts.insert(0, cut);
         }
     }
@@ -95,9 +95,9 @@ impl World {
     fn running_slots_without(&self, victim: MachineIndex) -> usize {
         let lost = self.machines[victim].node;
         let tasks = self.log.committed_state.tasks();
-        let elsewhere =
+        let surviving_tasks =
             tasks.filter(|task| task.observed == Observed::Running && task.node != lost && task.is_wanted());
-        elsewhere.map(|task| (task.service, task.slot)).collect::<BTreeSet<_>>().len()
+        surviving_tasks.map(|task| (task.service, task.slot)).collect::<BTreeSet<_>>().len()
     }
 }
 

@@ -62,8 +62,8 @@ impl World {
         if self.faults_stopped {
             return;
         }
-        let pause = self.rng.between(200, self.fault_mix.pause);
-        self.schedule(pause, Event::Fault);
+        let delay = self.rng.between(200, self.fault_mix.pause);
+        self.schedule(delay, Event::Fault);
         let Some(fault) = self.rng.pick(&self.fault_mix.kinds.clone()) else { return };
         let members: Vec<MachineIndex> =
             (0..self.machines.len()).filter(|m| self.machines[*m].node.is_some()).collect();
@@ -101,14 +101,14 @@ impl World {
                 self.machines[m].paused_until = self.now + wait;
             }
             Fault::Isolation => {
-                let others = members.iter().filter(|other| **other != m);
-                let cut = others.flat_map(|other| [(m, *other), (*other, m)]).collect();
+                let peers = members.iter().filter(|other| **other != m);
+                let cut = peers.flat_map(|other| [(m, *other), (*other, m)]).collect();
                 self.cut(format!("m{m} is cut off"), cut);
             }
             Fault::OneWay => {
                 let out = self.rng.percent(50);
-                let others = members.iter().filter(|other| **other != m);
-                let cut = others.map(|other| if out { (m, *other) } else { (*other, m) }).collect();
+                let peers = members.iter().filter(|other| **other != m);
+                let cut = peers.map(|other| if out { (m, *other) } else { (*other, m) }).collect();
                 self.cut(format!("m{m} {}", if out { "cannot send" } else { "cannot receive" }), cut);
             }
             Fault::Partition => {
@@ -127,8 +127,8 @@ impl World {
             Fault::LeaderLosesManagers => {
                 // The leader and the other managers do not reach each other; the workers reach all of them.
                 if let Some(leader) = self.log.leader {
-                    let others = self.log.voters.values().copied().filter(|voter| *voter != leader);
-                    let cut = others.flat_map(|other| [(leader, other), (other, leader)]).collect();
+                    let peers = self.log.voters.values().copied().filter(|voter| *voter != leader);
+                    let cut = peers.flat_map(|other| [(leader, other), (other, leader)]).collect();
                     self.cut(format!("m{leader} loses the other managers"), cut);
                 }
             }
@@ -147,8 +147,9 @@ impl World {
             Fault::Exit => {
                 let running = self.running();
                 if let Some((m, task)) = self.rng.pick(&running) {
-                    let (power, code) = (self.machines[m].outages, self.rng.pick(&[0, 1, 137]).unwrap_or(1));
-                    self.exit(m, power, task, code);
+                    let (power_cycle, code) =
+                        (self.machines[m].outages, self.rng.pick(&[0, 1, 137]).unwrap_or(1));
+                    self.exit(m, power_cycle, task, code);
                 }
             }
             Fault::SlowPulls => self.slow_pulls = !self.slow_pulls,
@@ -198,8 +199,8 @@ impl World {
             }
             let machine = &self.machines[m];
             // An empty machine that has left stays off, unless the consensus group still needs it.
-            let done = machine.leaving && machine.containers.is_empty() && !managers.contains(&m);
-            if machine.power != Power::On && !done {
+            let has_left = machine.leaving && machine.containers.is_empty() && !managers.contains(&m);
+            if machine.power != Power::On && !has_left {
                 self.boot(m, true);
             }
         }

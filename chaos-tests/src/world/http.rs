@@ -53,11 +53,11 @@ impl World {
     /// Makes the user's next change.
     pub(super) fn change_http(&mut self) {
         let Some(http) = self.http.as_mut() else { return };
-        let (pause, mut rng) = (http.rng.between(300, 5_000), Rng::new(http.rng.next()));
+        let (delay, mut rng) = (http.rng.between(300, 5_000), Rng::new(http.rng.next()));
         if self.faults_stopped {
             return;
         }
-        self.schedule(pause, Event::Http);
+        self.schedule(delay, Event::Http);
         if self.configure_acme() || self.create_front_service() || self.upload_dns_token() {
             return;
         }

@@ -95,8 +95,8 @@ impl Leadership {
     /// Compensates for a jump in the cluster time since the last reconcile pass, as the daemon does, so that no node
     /// appears unresponsive for the skipped time and no heartbeat lies in the future.
     fn compensate_clock_jump(&mut self, now: u64, at: Timestamp, clock: Timestamp) {
-        let (then, reported) = self.last_pass.replace((now, at)).unwrap_or((now, at));
-        let expected = reported.after(Duration::from_millis(now - then));
+        let (last_pass_at, reported) = self.last_pass.replace((now, at)).unwrap_or((now, at));
+        let expected = reported.after(Duration::from_millis(now - last_pass_at));
         if expected.max(clock).is_ahead_of(at) {
             self.heartbeats.set_back(at);
         }
@@ -234,13 +234,13 @@ impl World {
         if let Err(stale) = next.apply(state.applied_index() + 1, &proposal) {
             self.fail(invariants::PLAN_IS_FIXPOINT, format!("{stale}: {:?}", proposal.changes));
         }
-        let again = match self.options.injected_bug {
+        let second_plan = match self.options.injected_bug {
             Some(InjectedBug::OneFailureMore) => rswarm_control::Plan::default(),
             _ if self.skips_plan_checks => rswarm_control::Plan::default(),
             _ => tick(&next, &heartbeats, at),
         };
-        if !again.changes.is_empty() {
-            let detail = format!("{:?} is left after {:?}", again.changes, proposal.changes);
+        if !second_plan.changes.is_empty() {
+            let detail = format!("{:?} is left after {:?}", second_plan.changes, proposal.changes);
             self.fail(invariants::PLAN_IS_FIXPOINT, detail);
         }
         let proposal = self.inject_bug(&state, proposal);
@@ -289,23 +289,23 @@ impl World {
                 }
             }
             Some(InjectedBug::RunsAgain) => {
-                let done = state.tasks().find(|task| {
+                let completed_task = state.tasks().find(|task| {
                     let service = state.service(task.service);
                     task.observed == Observed::Completed
                         && task.desired != Desired::Remove
                         && service.is_some_and(|s| s.spec.mode.is_job() && s.spec_version == task.spec_version)
                 });
                 let created = |change: &&Change| matches!(change, Change::CreateTask(_));
-                if let Some(done) = done
+                if let Some(completed_task) = completed_task
                     && !proposal.changes.iter().any(|change| created(&change))
                 {
                     let number = state.next_number();
                     proposal.changes.push(Change::CreateTask(NewTask {
                         id: TaskId::mint(state.id_seed(), number),
                         number,
-                        service: done.service,
-                        slot: done.slot,
-                        spec_version: done.spec_version,
+                        service: completed_task.service,
+                        slot: completed_task.slot,
+                        spec_version: completed_task.spec_version,
                         desired: Desired::Running,
                         start_at: Timestamp::default(),
                         restarts: 0,
@@ -404,9 +404,9 @@ impl World {
 
     /// Whether a quorum has recently confirmed this leader.
     fn has_recent_quorum(&mut self, m: MachineIndex, term: u64) -> bool {
-        let (now, certain) = (self.now, self.is_confirmed_leader(m, term));
+        let (now, is_confirmed) = (self.now, self.is_confirmed_leader(m, term));
         let Some(leadership) = self.machines[m].leadership.as_mut() else { return false };
-        if certain {
+        if is_confirmed {
             leadership.quorum_at = now;
         }
         now - leadership.quorum_at < QUORUM_LOSS_TIMEOUT
@@ -489,8 +489,8 @@ impl World {
             return;
         };
         let report = leadership.sessions.get(&node).and_then(|session| session.certificate_report.as_ref());
-        let Some((trusts, issuer)) = report else { return };
-        if let Some(note) = root_ca::record_certificate_report(&replica.state, node, trusts, issuer) {
+        let Some((trusted_roots, issuer)) = report else { return };
+        if let Some(note) = root_ca::record_certificate_report(&replica.state, node, trusted_roots, issuer) {
             let at = clock.proposal_time(&replica.state);
             self.propose(
                 m,
@@ -501,13 +501,14 @@ impl World {
     }
 
     pub(super) fn propose_reports(&mut self, m: MachineIndex, term: u64) {
-        let (clock, twice) = (self.read_clock(m), self.rng.percent(2) && !self.faults_stopped);
+        let (clock, should_duplicate) = (self.read_clock(m), self.rng.percent(2) && !self.faults_stopped);
         let Some(leadership) = self.leadership(m, term) else { return };
         let reports = std::mem::take(&mut leadership.reports);
         let Some(replica) = self.machines[m].replica.as_ref() else { return };
         let (state, at) = (&replica.state, clock.proposal_time(&replica.state));
         let update = reports.values().map(|report| report.clone().downgrade_to_level(state.feature_level()));
-        let mut update: Vec<Report> = update.filter(|report| is_change(state, report) || twice).collect();
+        let mut update: Vec<Report> =
+            update.filter(|report| is_change(state, report) || should_duplicate).collect();
         if self.options.injected_bug == Some(InjectedBug::RunsTooSoon) {
             for report in update.iter_mut().filter(|report| report.observed == Observed::Starting) {
                 (report.observed, report.health) = (Observed::Running, Health::Healthy);
@@ -521,7 +522,7 @@ impl World {
             return;
         }
         // If the response is lost, the leader proposes the reports again.
-        if twice && let Some(leadership) = self.leadership(m, term) {
+        if should_duplicate && let Some(leadership) = self.leadership(m, term) {
             leadership.reports = reports;
         }
         self.propose(m, Proposal { changes, proposed_at: at }, Ticket::ProposeReports);
@@ -629,9 +630,9 @@ fn allow_one_more_failure(state: &State) -> State {
     for service in &mut snapshot.services {
         let service = Arc::make_mut(service);
         let slots: std::collections::BTreeSet<_> = state.tasks_of(service.id).map(|task| task.slot).collect();
-        let one = u16::try_from(1000usize.div_ceil(slots.len().max(1))).unwrap_or(1000);
-        service.spec.update.max_failure_permille += one;
-        service.spec.rollback.max_failure_permille += one;
+        let slot_permille = u16::try_from(1000usize.div_ceil(slots.len().max(1))).unwrap_or(1000);
+        service.spec.update.max_failure_permille += slot_permille;
+        service.spec.rollback.max_failure_permille += slot_permille;
     }
     State::restore(snapshot)
 }

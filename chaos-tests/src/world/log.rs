@@ -172,8 +172,8 @@ impl World {
         };
         let is_eligible = |m: &MachineIndex| {
             let group = self.reachable_voters(*m);
-            let behind = group.iter().filter(|other| key(other) <= key(m)).count();
-            self.is_running(*m) && self.machines[*m].replica.is_some() && behind >= self.quorum()
+            let votes = group.iter().filter(|other| key(other) <= key(m)).count();
+            self.is_running(*m) && self.machines[*m].replica.is_some() && votes >= self.quorum()
         };
         let candidates: Vec<MachineIndex> = self.log.voters.values().copied().filter(is_eligible).collect();
         let chosen = preferred.filter(|preferred| candidates.contains(preferred));
@@ -458,11 +458,11 @@ impl World {
             return false;
         };
         let state = State::restore(replica.state.snapshot());
-        let (applied, same) = (replica.applied, state == replica.state);
+        let (applied, states_match) = (replica.applied, state == replica.state);
         self.note(|| format!("m{m} becomes Raft member {member_id}"));
         self.machines[m].replica = Some(Replica { state, applied, persisted: applied, leader: Some(leader) });
         self.log.voters.insert(member_id, m);
-        if !same {
+        if !states_match {
             self.fail(invariants::SNAPSHOT_ROUND_TRIPS, format!("at entry {applied}"));
         }
         true
@@ -478,10 +478,10 @@ impl World {
         }
         // Those that stay must hold the committed entries.
         let len = self.log.entries.len();
-        let holds = |m: &MachineIndex| {
+        let is_caught_up = |m: &MachineIndex| {
             self.machines[*m].replica.as_ref().is_some_and(|replica| replica.persisted == len)
         };
-        if self.reachable_voters(leader).iter().filter(|other| **other != m && holds(other)).count()
+        if self.reachable_voters(leader).iter().filter(|other| **other != m && is_caught_up(other)).count()
             < remaining / 2 + 1
         {
             return false;

@@ -297,9 +297,13 @@ impl Agent {
         matches!(self.link, Link::Open { .. })
     }
 
-    fn new(node: NodeId, found: BTreeMap<TaskId, Observation>, known_managers: Vec<MachineIndex>) -> Self {
+    fn new(
+        node: NodeId,
+        observations: BTreeMap<TaskId, Observation>,
+        known_managers: Vec<MachineIndex>,
+    ) -> Self {
         Self {
-            worker: Worker::new(node, found),
+            worker: Worker::new(node, observations),
             assignment: Assignment::default(),
             table: None,
             latest: BTreeMap::new(),
@@ -316,8 +320,8 @@ impl Agent {
 
 impl World {
     /// Starts a daemon, which finds its containers and looks for the leader.
-    pub(super) fn boot(&mut self, m: MachineIndex, power: bool) {
-        if self.machines[m].power == Power::On || (self.machines[m].power == Power::Off && !power) {
+    pub(super) fn boot(&mut self, m: MachineIndex, power_on: bool) {
+        if self.machines[m].power == Power::On || (self.machines[m].power == Power::Off && !power_on) {
             return;
         }
         self.note(|| format!("m{m} starts"));
@@ -328,7 +332,7 @@ impl World {
     }
 
     pub(super) fn start_daemon(&mut self, m: MachineIndex) {
-        let again = self.options.injected_bug == Some(InjectedBug::StartsAgain);
+        let starts_again = self.options.injected_bug == Some(InjectedBug::StartsAgain);
         let machine = &mut self.machines[m];
         machine.power = Power::On;
         machine.boot += 1;
@@ -336,22 +340,22 @@ impl World {
         machine.description.shutting_down = false;
         (machine.clock.last_reported, machine.clock.remembered) = (None, None);
         let Some(node) = machine.node else { return };
-        let found =
+        let observations =
             machine.containers.iter().map(|(task, container)| (*task, container.observation())).collect();
         let known_managers = std::mem::take(&mut machine.agent.known_managers);
-        machine.agent = Agent::new(node, found, known_managers);
-        let (boot, leaving) = (machine.boot, machine.leaving);
+        machine.agent = Agent::new(node, observations, known_managers);
+        let (boot, is_leaving) = (machine.boot, machine.leaving);
         let runs: Vec<TaskId> = machine
             .containers
             .iter()
             .filter(|(_, container)| container.is_running())
             .map(|(task, _)| *task)
             .collect();
-        if leaving {
+        if is_leaving {
             self.remove_all_tasks(m);
             return;
         }
-        if let Some(task) = runs.first().filter(|_| again) {
+        if let Some(task) = runs.first().filter(|_| starts_again) {
             self.count_start(m, *task);
         }
         for task in &runs {
@@ -501,14 +505,16 @@ impl World {
     pub(super) fn check_lease(&mut self, m: MachineIndex, power: u64, task: TaskId) {
         let uptime = self.uptime(m);
         let lease = self.machines[m].containers.get(&task).and_then(|container| container.lease);
-        let Some(left) = lease.map(|until| until.saturating_sub(uptime)) else { return };
+        let Some(remaining) = lease.map(|until| until.saturating_sub(uptime)) else { return };
         if self.options.injected_bug == Some(InjectedBug::IgnoresLease) {
             return;
         }
-        match left {
+        match remaining {
             0 => self.exit(m, power, task, LEASE_EXPIRED_EXIT_CODE),
             // A lease that was extended has a later check of its own. A slow clock checks too early.
-            left if left < 1_000 => self.schedule(left.max(1), Event::Lease { m, power, task }),
+            remaining if remaining < 1_000 => {
+                self.schedule(remaining.max(1), Event::Lease { m, power, task })
+            }
             _ => {}
         }
     }
@@ -575,8 +581,8 @@ impl World {
                 return self.schedule(100, Event::Flush { stream, up });
             }
             if self.machines[to].paused_until > self.now {
-                let rest = self.machines[to].paused_until - self.now;
-                return self.schedule(rest, Event::Flush { stream, up });
+                let remaining = self.machines[to].paused_until - self.now;
+                return self.schedule(remaining, Event::Flush { stream, up });
             }
             let Some(open) = self.streams.get_mut(&stream) else { return };
             if up {
@@ -728,7 +734,14 @@ impl World {
         self.send_to_manager(stream, NodeMessage::Reports(reports));
     }
 
-    pub(super) fn step(&mut self, m: MachineIndex, boot: u64, task: TaskId, generation: u64, done: Done) {
+    pub(super) fn step(
+        &mut self,
+        m: MachineIndex,
+        boot: u64,
+        task: TaskId,
+        generation: u64,
+        completion: Done,
+    ) {
         let machine = &mut self.machines[m];
         if machine.boot != boot || machine.agent.steps.get(&task) != Some(&generation) {
             return;
@@ -736,7 +749,7 @@ impl World {
         machine.agent.steps.remove(&task);
         let container_state = machine.containers.get(&task).map(|container| container.state.clone());
         let exited = |error: &str| Some(Observation::Ended { exit_code: None, error: error.into() });
-        let observation = match done {
+        let observation = match completion {
             Done::Prepare(task) => match Image::of(&task.spec.containers[0].image) {
                 Image::Missing => Some(Observation::Unpreparable("no such image".into())),
                 image => {
@@ -847,7 +860,7 @@ impl World {
         let container = machine.containers.get_mut(&task).filter(|container| container.is_running());
         let Some(container) = container.filter(|_| machine.boot == boot) else { return };
         let output = || "no answer".to_owned();
-        let (observation, again) = match container.image {
+        let (observation, should_repeat) = match container.image {
             Image::SlowToHealthy if now < container.health_changes_at => {
                 (Observation::StartupProbeFailed(output()), true)
             }
@@ -864,7 +877,7 @@ impl World {
         container.was_healthy |= matches!(observation, Observation::Healthy | Observation::Ready);
         self.containers_changed = true;
         self.observe(m, task, observation);
-        if again {
+        if should_repeat {
             let delay = self.rng.between(500, 3_000);
             self.schedule(delay, Event::Probe { m, boot, task });
         }
@@ -896,10 +909,10 @@ impl World {
         }
     }
 
-    pub(super) fn exit(&mut self, m: MachineIndex, power: u64, task: TaskId, code: i32) {
+    pub(super) fn exit(&mut self, m: MachineIndex, power_cycle: u64, task: TaskId, code: i32) {
         let machine = &mut self.machines[m];
         let Some(container) = machine.containers.get_mut(&task) else { return };
-        if machine.outages != power || !container.is_running() {
+        if machine.outages != power_cycle || !container.is_running() {
             return;
         }
         container.state = ContainerState::Exited(code);

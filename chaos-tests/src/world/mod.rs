@@ -498,8 +498,8 @@ impl World {
             | Event::Observe { m, .. } => self.machines[*m].paused_until.checked_sub(self.now),
             _ => None,
         };
-        if let Some(rest) = delayed.filter(|rest| *rest > 0) {
-            return self.schedule(rest, event);
+        if let Some(remaining) = delayed.filter(|remaining| *remaining > 0) {
+            return self.schedule(remaining, event);
         }
         match event {
             Event::Raft => self.tick_raft(),
@@ -543,9 +543,9 @@ impl World {
     }
 
     /// Runs a fault or a request of the user, and records its effects.
-    fn record_action(&mut self, act: impl FnOnce(&mut Self)) {
+    fn record_action(&mut self, action: impl FnOnce(&mut Self)) {
         self.trace.in_action = true;
-        act(self);
+        action(self);
         self.trace.in_action = false;
     }
 
@@ -613,8 +613,10 @@ impl World {
         let bad = services.filter(|service| {
             let tasks = self.log.committed_state.tasks_of(service.id);
             let job = service.spec.mode.is_job();
-            let good = |image: machine::Image| image.runs_forever() || job && image == machine::Image::Done;
-            !good(image(&service.spec.task)) || tasks.filter(|t| t.is_live()).any(|t| !good(image(&t.spec)))
+            let is_working =
+                |image: machine::Image| image.runs_forever() || job && image == machine::Image::Done;
+            !is_working(image(&service.spec.task))
+                || tasks.filter(|t| t.is_live()).any(|t| !is_working(image(&t.spec)))
         });
         bad.map(|service| service.id).collect()
     }
@@ -680,27 +682,27 @@ impl World {
             service.update_status.as_ref().is_some_and(|status| status.state.is_moving())
         };
         // An update without a deadline may wait forever for capacity, and so may the updates after it.
-        let waits =
+        let has_waiting_task =
             |id| self.log.committed_state.tasks_of(id).any(|task| task.is_live() && !task.note.is_empty());
         let is_stuck = |service: &rswarm_control::model::Service| {
             is_moving(service)
                 && service.active_update_config().progress_deadline.is_zero()
-                && waits(service.id)
+                && has_waiting_task(service.id)
         };
         let balances = |service: &&std::sync::Arc<rswarm_control::model::Service>| {
             service.rebalance.is_some() && !is_stuck(service) && !failing_services.contains(&service.id)
         };
         if let Some(service) = self.log.committed_state.services().find(balances) {
-            let found = format!("{} is being rebalanced: {:?}", service.spec.name, service.rebalance);
-            return Some((invariants::CONVERGES_IN_TIME, found));
+            let description = format!("{} is being rebalanced: {:?}", service.spec.name, service.rebalance);
+            return Some((invariants::CONVERGES_IN_TIME, description));
         }
         let since = self.log.committed_state.cluster().and_then(|cluster| cluster.settings.rebalance_since);
-        let back = |node: &&std::sync::Arc<rswarm_control::model::Node>| {
+        let has_returned = |node: &&std::sync::Arc<rswarm_control::model::Node>| {
             node.status == NodeStatus::Ready
                 && node.availability == rswarm_control::model::Availability::Active
                 && since.is_some_and(|since| node.status_since > since)
         };
-        if let Some(node) = self.log.committed_state.nodes().find(back) {
+        if let Some(node) = self.log.committed_state.nodes().find(has_returned) {
             let message = format!("{} has come back, and nothing moved to it yet", node.hostname);
             return Some((invariants::CONVERGES_IN_TIME, message));
         }
@@ -711,8 +713,8 @@ impl World {
             let tasks = self.log.committed_state.tasks_of(service.id).filter(|task| task.is_live());
             let tasks: Vec<_> =
                 tasks.map(|task| format!("{} {} {}", task.name(), task.observed, task.note)).collect();
-            let found = format!("{} is being updated: {}", service.spec.name, tasks.join("; "));
-            return Some((invariants::CONVERGES_IN_TIME, found));
+            let description = format!("{} is being updated: {}", service.spec.name, tasks.join("; "));
+            return Some((invariants::CONVERGES_IN_TIME, description));
         }
         invariants::ALL.iter().find_map(|invariant| match invariant.check {
             Check::Converged(check) => check(&view).err().map(|detail| (*invariant, detail)),

@@ -108,11 +108,11 @@ impl World {
     /// Describes the pending step, if any.
     pub(super) fn pending_operation(&self) -> Option<String> {
         let active = self.operator.active.as_ref()?;
-        let away: Vec<_> =
+        let absent: Vec<_> =
             (0..self.machines.len()).filter(|m| !self.has_rejoined(*m, active.entries)).collect();
         let steps = &self.operator.steps;
         Some(format!(
-            "{:?}, followed by {steps:?}, is incomplete; machines {away:?} have not rejoined",
+            "{:?}, followed by {steps:?}, is incomplete; machines {absent:?} have not rejoined",
             active.step
         ))
     }
@@ -125,8 +125,8 @@ impl World {
         if self.faults_stopped {
             return;
         }
-        let pause = self.operator.rng.between(200, 5_000);
-        self.schedule(pause, Event::Operate);
+        let delay = self.operator.rng.between(200, 5_000);
+        self.schedule(delay, Event::Operate);
         let number = self.operator.due;
         self.operator.due += 1;
         let steps = self.choose_operation();
@@ -148,21 +148,21 @@ impl World {
     fn choose_operation(&mut self) -> VecDeque<Step> {
         let members = self.members();
         let (managers, workers): (Vec<MachineIndex>, Vec<MachineIndex>) = {
-            let of = |role| members.iter().filter(move |(_, node)| node.role == role).map(|(m, _)| *m);
-            (of(Role::Manager).collect(), of(Role::Worker).collect())
+            let with_role = |role| members.iter().filter(move |(_, node)| node.role == role).map(|(m, _)| *m);
+            (with_role(Role::Manager).collect(), with_role(Role::Worker).collect())
         };
-        let all: Vec<MachineIndex> = members.iter().map(|(m, _)| *m).collect();
+        let all_machines: Vec<MachineIndex> = members.iter().map(|(m, _)| *m).collect();
         let rng = &mut self.operator.rng;
-        let (any, worker) = (rng.pick(&all).unwrap_or(0), rng.pick(&workers));
+        let (any, worker) = (rng.pick(&all_machines).unwrap_or(0), rng.pick(&workers));
         let roll = rng.below(100);
-        let drain_then = |m, then: &[Step]| {
+        let drain_then = |m, next_steps: &[Step]| {
             let drained = [Step::Availability(m, Availability::Drain)];
-            drained.into_iter().chain(then.iter().copied()).collect()
+            drained.into_iter().chain(next_steps.iter().copied()).collect()
         };
         match (roll, worker) {
             (0..=24, _) => VecDeque::from([Step::Rotate]),
-            (25..=34, _) => all.into_iter().map(Step::Reboot).collect(),
-            (35..=54, _) => all.into_iter().map(Step::Upgrade).collect(),
+            (25..=34, _) => all_machines.into_iter().map(Step::Reboot).collect(),
+            (35..=54, _) => all_machines.into_iter().map(Step::Upgrade).collect(),
             (55..=64, Some(worker)) if managers.len() < 4 => [Step::Role(worker, Role::Manager)].into(),
             (55..=64, _) if managers.len() > 3 => [Step::Role(managers[0], Role::Worker)].into(),
             (65..=74, _) => {
@@ -172,7 +172,7 @@ impl World {
                 let role = if managers.len() < 3 { Role::Manager } else { Role::Worker };
                 [Step::Join(role)].into()
             }
-            (83..=88, Some(worker)) if all.len() > 4 => drain_then(worker, &[Step::Leave(worker)]),
+            (83..=88, Some(worker)) if all_machines.len() > 4 => drain_then(worker, &[Step::Leave(worker)]),
             (89..=96, _) => [Step::Renew(any)].into(),
             (97..=99, _) => [Step::Holiday].into(),
             _ => VecDeque::new(),
@@ -183,7 +183,7 @@ impl World {
         self.note(|| format!("the operator begins: {step:?}"));
         let node_of = |world: &Self, m: MachineIndex| world.machines[m].node.unwrap_or(NodeId(0));
         let serial = |world: &Self, m: MachineIndex| {
-            world.machines[m].credentials.as_ref().map_or(0, |own| own.serial)
+            world.machines[m].credentials.as_ref().map_or(0, |credentials| credentials.serial)
         };
         let entries = self.log.entries.len();
         let mut active = ActiveStep { step, at: self.now, request: None, entries, serial: 0, boot: 0 };
@@ -257,7 +257,10 @@ impl World {
                 // A daemon that restarted in the meantime renews when the certificate is due.
                 machine.agent.finished
                     || machine.boot != active.boot
-                    || machine.credentials.as_ref().is_some_and(|own| own.serial > active.serial)
+                    || machine
+                        .credentials
+                        .as_ref()
+                        .is_some_and(|credentials| credentials.serial > active.serial)
             }
             Step::Holiday => self.members().iter().all(|(m, _)| self.has_rejoined(*m, active.entries)),
         }
@@ -279,14 +282,14 @@ impl World {
 
     /// Powers everything off for up to a year, which is longer than certificates are valid.
     fn power_off_for_days(&mut self) {
-        let away = self.operator.rng.between(1, 400) * DAY;
+        let downtime = self.operator.rng.between(1, 400) * DAY;
         for m in 0..self.machines.len() {
             if self.machines[m].power != Power::Off {
                 self.stop_daemon(m, true);
             }
         }
-        self.note(|| format!("all machines are off for {} days", away / DAY));
-        self.skip_time(away);
+        self.note(|| format!("all machines are off for {} days", downtime / DAY));
+        self.skip_time(downtime);
         for m in 0..self.machines.len() {
             let machine = &self.machines[m];
             if !machine.leaving || !machine.containers.is_empty() {
@@ -297,10 +300,11 @@ impl World {
     }
 
     /// Lets time pass in which no machine runs.
-    pub(super) fn skip_time(&mut self, away: u64) {
+    pub(super) fn skip_time(&mut self, duration: u64) {
         let queue = std::mem::take(&mut self.queue);
-        self.queue = queue.into_iter().map(|((at, number), event)| ((at + away, number), event)).collect();
-        (self.now, self.powered_off_ms) = (self.now + away, self.powered_off_ms + away);
+        self.queue =
+            queue.into_iter().map(|((at, number), event)| ((at + duration, number), event)).collect();
+        (self.now, self.powered_off_ms) = (self.now + duration, self.powered_off_ms + duration);
     }
 
     /// Ensures that there are three managers.
@@ -386,11 +390,11 @@ impl World {
     }
 
     /// Advances the simulation until the condition holds or `time` has elapsed.
-    fn run_until(&mut self, time: u64, holds: impl Fn(&Self) -> bool) -> bool {
+    fn run_until(&mut self, time: u64, condition: impl Fn(&Self) -> bool) -> bool {
         let until = self.now + time;
-        while self.violation.is_none() && self.now < until && !holds(self) {
+        while self.violation.is_none() && self.now < until && !condition(self) {
             self.run_for(50);
         }
-        self.violation.is_some() || holds(self)
+        self.violation.is_some() || condition(self)
     }
 }

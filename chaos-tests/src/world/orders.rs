@@ -85,8 +85,8 @@ impl World {
             Duration::ZERO,
         );
         let to_delete = due.hosts_to_delete.into_iter().map(|host| (host, Step::Forget));
-        let begun = due.hosts_to_order.into_iter().map(|host| (host, Step::Begin));
-        for (host, step) in imported(&state).into_iter().chain(to_delete).chain(begun) {
+        let new_orders = due.hosts_to_order.into_iter().map(|host| (host, Step::Begin));
+        for (host, step) in imported(&state).into_iter().chain(to_delete).chain(new_orders) {
             let Some(leadership) = self.leadership(m, term) else { return };
             if leadership.orders.len() < CONCURRENCY_MAX && !leadership.orders.contains_key(&host) {
                 leadership.orders.insert(host.clone(), step);
@@ -181,9 +181,11 @@ impl World {
         let acme_server = &mut http.acme_server;
         Ok(match step {
             Step::Begin => {
-                let begun = record.order.filter(|order| resumes && !order.url.is_empty());
-                match begun {
-                    Some(begun) => StepResult::Requested(Step::FetchChallenge { url: begun.url }),
+                let pending_order = record.order.filter(|order| resumes && !order.url.is_empty());
+                match pending_order {
+                    Some(pending_order) => {
+                        StepResult::Requested(Step::FetchChallenge { url: pending_order.url })
+                    }
                     None => {
                         let (changes, key) = add_payload(state, &acme_server.key(), at)?;
                         StepResult::Wrote(changes, Some(Step::Record(key)))

@@ -40,9 +40,9 @@ impl World {
             let names: Vec<String> =
                 self.log.committed_state.services().map(|s| s.spec.name.clone()).collect();
             let rule = rng.pick(&[AffinityRule::Apart, AffinityRule::Apart, AffinityRule::Together]);
-            let more = rng.pick(&["", ",weight=3", ",over=node.labels.disk,weight=2"]);
-            if let (Some(name), Some(rule), Some(more)) = (pick_name(&mut rng, names), rule, more) {
-                placement.affinities.extend(Affinity::parse(rule, &format!("{name}{more}")));
+            let suffix = rng.pick(&["", ",weight=3", ",over=node.labels.disk,weight=2"]);
+            if let (Some(name), Some(rule), Some(suffix)) = (pick_name(&mut rng, names), rule, suffix) {
+                placement.affinities.extend(Affinity::parse(rule, &format!("{name}{suffix}")));
             }
         }
         if rng.percent(20) {

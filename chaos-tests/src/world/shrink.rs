@@ -64,13 +64,13 @@ impl Search {
         self.best.runs += 1;
         let outcome = run(self.best.replay.seed, &options);
         let size = |outcome: &Outcome| (outcome.actions.len(), outcome.simulated);
-        let better =
+        let is_better =
             violation(&outcome) == Some(self.violation) && size(&outcome) <= size(&self.best.outcome);
-        if better {
+        if is_better {
             self.best.replay.options = options;
             self.best.outcome = outcome;
         }
-        better
+        is_better
     }
 
     fn shorten(&mut self) {

@@ -142,10 +142,10 @@ impl World {
             self.requests.remove(&number);
             return;
         }
-        let leads = |m: &MachineIndex| {
+        let is_leader = |m: &MachineIndex| {
             self.machines[*m].leadership.as_ref().is_some_and(|o| o.is_ready) && self.is_running(*m)
         };
-        let leaders: Vec<MachineIndex> = (0..self.machines.len()).filter(leads).collect();
+        let leaders: Vec<MachineIndex> = (0..self.machines.len()).filter(is_leader).collect();
         let Some(m) = self.rng.pick(&leaders) else {
             return self.schedule(500, Event::SendRequest { request: number });
         };
@@ -283,8 +283,8 @@ impl World {
                 self.request(Request::PauseUpdate { service, pause }, None);
             }
             (49..=52, Some(old), Some(service)) => {
-                let numbers: Vec<u64> = old.previous.iter().map(|revision| revision.number).collect();
-                let to = if self.rng.percent(50) { None } else { self.rng.pick(&numbers) };
+                let revisions: Vec<u64> = old.previous.iter().map(|revision| revision.number).collect();
+                let to = if self.rng.percent(50) { None } else { self.rng.pick(&revisions) };
                 self.request(Request::RollbackService { service, to }, None);
             }
             (53..=64, Some(old), Some(service)) => {
@@ -332,9 +332,9 @@ impl World {
         let mut update = NodeUpdate { node: text.clone(), ..NodeUpdate::default() };
         match self.rng.below(100) {
             0..=44 => {
-                let all =
+                let availabilities =
                     [Availability::Active, Availability::Active, Availability::Pause, Availability::Drain];
-                update.availability = self.rng.pick(&all);
+                update.availability = self.rng.pick(&availabilities);
             }
             45..=64 => {
                 let disk = self.rng.pick(&["ssd", "hdd"]).unwrap_or("ssd");
@@ -345,8 +345,8 @@ impl World {
                 ]);
             }
             65..=79 => {
-                let more = node.role == Role::Worker && state.manager_count() < 5;
-                update.role = Some(if more { Role::Manager } else { Role::Worker });
+                let should_promote = node.role == Role::Worker && state.manager_count() < 5;
+                update.role = Some(if should_promote { Role::Manager } else { Role::Worker });
             }
             80..=86 => {
                 let force = self.rng.percent(70);
@@ -526,8 +526,8 @@ fn dependencies(state: &State, number: u64) -> Dependencies {
     if !number.is_multiple_of(3) || state.feature_level() < level::DEPENDENCIES {
         return Dependencies::new();
     }
-    let others = state.services().count().max(1);
-    let other = state.services().nth(usize::try_from(number / 3).unwrap_or(0) % others);
+    let service_count = state.services().count().max(1);
+    let other = state.services().nth(usize::try_from(number / 3).unwrap_or(0) % service_count);
     let condition = |is_job: bool| match number % 2 {
         _ if is_job => Condition::Completed,
         0 => Condition::Healthy,

@@ -110,8 +110,8 @@ fn describe_grant(grant: &Grant) -> String {
 }
 
 fn describe_grants(grants: &[pb::Grant]) -> Result<String> {
-    let described = Vec::from_iter(decode_all(grants.to_vec())?.iter().map(describe_grant));
-    Ok(if described.is_empty() { "none".into() } else { described.join(", ") })
+    let descriptions = Vec::from_iter(decode_all(grants.to_vec())?.iter().map(describe_grant));
+    Ok(if descriptions.is_empty() { "none".into() } else { descriptions.join(", ") })
 }
 
 fn grant_struct(grant: &Grant) -> Struct {

@@ -70,9 +70,9 @@ impl TokenCommand {
                 })
             }
             Self::Ls { options } => {
-                let listed = client.accounts.list_tokens(pb::ListTokensRequest {}).await.into_message()?;
-                cx.print_warnings(&listed.warnings)?;
-                cx.print(&render_list(listed.tokens, &options)?)
+                let response = client.accounts.list_tokens(pb::ListTokensRequest {}).await.into_message()?;
+                cx.print_warnings(&response.warnings)?;
+                cx.print(&render_list(response.tokens, &options)?)
             }
             Self::Rm { names } => {
                 cx.run_for_each(&names, async |cx, name| {

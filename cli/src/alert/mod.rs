@@ -26,7 +26,7 @@ fn apply_filters(rows: &mut Vec<Struct>, options: &ListOptions, keys: &[(&str, &
     for (key, column) in keys {
         rows.retain(|row| {
             let text = row.get(column).map(ToString::to_string).unwrap_or_default();
-            filter::matches_any(&options.filters, key, |wanted| text == wanted)
+            filter::matches_any(&options.filters, key, |value| text == value)
         });
     }
     Ok(())

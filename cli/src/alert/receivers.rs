@@ -143,12 +143,12 @@ impl Test {
                 .test_receiver(pb::ReceiverRequest { name: name.clone() })
                 .await
                 .into_message()?;
-            let what = match (receiver.format.is_empty(), receiver.has_heartbeat) {
+            let description = match (receiver.format.is_empty(), receiver.has_heartbeat) {
                 (true, _) => "a heartbeat",
                 (false, true) => "a test alert and a heartbeat",
                 (false, false) => "a test alert",
             };
-            cx.print(&format!("{name} accepted {what}\n"))
+            cx.print(&format!("{name} accepted {description}\n"))
         })
         .await
     }

@@ -32,7 +32,7 @@ pub(super) async fn back_up(cx: &mut Context, output: &Path, passphrase_file: Op
     let mut stream =
         cx.client().await?.local.backup(request).await.into_message().context("cannot back up")?;
 
-    let (done, bytes) = match to_stdout {
+    let (summary, bytes) = match to_stdout {
         true => {
             let mut out = std::mem::replace(cx.out.raw_writer(), Box::new(std::io::sink()));
             let copied = copy(&mut stream, &mut out, cx).await;
@@ -42,13 +42,13 @@ pub(super) async fn back_up(cx: &mut Context, output: &Path, passphrase_file: Op
         false => write(&mut stream, output, cx).await?,
     };
     let destination = if to_stdout { "standard output".into() } else { output.display().to_string() };
-    let text = render(&done, bytes, &destination, printed.as_deref());
+    let text = render(&summary, bytes, &destination, printed.as_deref());
     let writer = if to_stdout { &mut cx.err } else { &mut cx.out };
     Ok(writer.write_all(text.as_bytes())?)
 }
 
-fn render(done: &pb::BackupDone, bytes: u64, destination: &str, key: Option<&str>) -> String {
-    let pb::BackupDone { cluster_name, index, services, nodes } = done;
+fn render(summary: &pb::BackupDone, bytes: u64, destination: &str, key: Option<&str>) -> String {
+    let pb::BackupDone { cluster_name, index, services, nodes } = summary;
     let mut text = format!(
         "Backed up cluster {cluster_name} ({services} services, {nodes} nodes, as of index {index}) to {destination}, \
          {}.\n",
@@ -80,21 +80,26 @@ async fn write(
     path: &Path,
     cx: &mut Context,
 ) -> Result<(pb::BackupDone, u64)> {
-    let what = || format!("cannot write {}", path.display());
-    let name = path.file_name().context("--output must be a file path").with_context(what)?.to_string_lossy();
+    let error_context = || format!("cannot write {}", path.display());
+    let name = path
+        .file_name()
+        .context("--output must be a file path")
+        .with_context(error_context)?
+        .to_string_lossy();
     let part = path.with_file_name(format!(".{name}.{}", std::process::id()));
-    let file = File::options().write(true).create_new(true).mode(0o600).open(&part).with_context(what)?;
+    let file =
+        File::options().write(true).create_new(true).mode(0o600).open(&part).with_context(error_context)?;
     let mut out = std::io::BufWriter::new(file);
     let written = copy(stream, &mut out, cx).await;
-    let written = written.and_then(|done| {
-        let named = || {
+    let written = written.and_then(|summary| {
+        let persist = || {
             out.into_inner().map_err(std::io::IntoInnerError::into_error)?.sync_all()?;
             fs::rename(&part, path)?;
             let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
             File::open(dir)?.sync_all()
         };
-        named().with_context(what)?;
-        Ok(done)
+        persist().with_context(error_context)?;
+        Ok(summary)
     });
     if written.is_err() {
         // A partial backup is useless.
@@ -110,13 +115,13 @@ async fn copy(
 ) -> Result<(pb::BackupDone, u64)> {
     let mut progress = cx.new_progress();
     let mut bytes = 0u64;
-    let done = loop {
+    let summary = loop {
         let chunk = stream.message().await.into_message().context("cannot back up")?;
         let chunk = chunk.context("the daemon closed the connection before the backup was complete")?;
         out.write_all(&chunk.data).context("cannot write the backup")?;
         bytes += chunk.data.len() as u64;
-        if let Some(done) = chunk.done {
-            break done;
+        if let Some(summary) = chunk.done {
+            break summary;
         }
         if cx.is_terminal {
             progress.redraw(&mut cx.err, vec![format!("{} written", units::size(bytes))])?;
@@ -124,7 +129,7 @@ async fn copy(
     };
     out.flush().context("cannot write the backup")?;
     progress.clear(&mut cx.err)?;
-    Ok((done, bytes))
+    Ok((summary, bytes))
 }
 
 #[cfg(test)]

@@ -70,19 +70,19 @@ impl BackupList {
             "state",
             &["failed", "lost", "new", "ok", "running", "suspended", "unprotected"],
         )?;
-        let listed = cx.client().await?.backup_policies().await?;
-        let mut all =
-            Vec::from_iter(listed.policies.into_iter().map(|policy| (text::state(&policy), policy)));
+        let response = cx.client().await?.backup_policies().await?;
+        let mut policies =
+            Vec::from_iter(response.policies.into_iter().map(|policy| (text::state(&policy), policy)));
         let unprotected = |volume| ("unprotected", BackupPolicy { volume, ..Default::default() });
-        all.extend(listed.unprotected.into_iter().map(unprotected));
-        all.retain(|(state, policy)| {
+        policies.extend(response.unprotected.into_iter().map(unprotected));
+        policies.retain(|(state, policy)| {
             !policy.volume.is_empty()
                 && filter::matches_any(filters, "name", |part| policy.volume.contains(part))
-                && filter::matches_any(filters, "state", |wanted| state.eq_ignore_ascii_case(wanted))
+                && filter::matches_any(filters, "state", |value| state.eq_ignore_ascii_case(value))
         });
-        all.sort_by(|(_, a), (_, b)| natural_cmp(&a.volume, &b.volume));
+        policies.sort_by(|(_, a), (_, b)| natural_cmp(&a.volume, &b.volume));
         let rows =
-            Vec::from_iter(all.iter().map(|(state, policy)| policy_row(state, policy, units::now_ms())));
+            Vec::from_iter(policies.iter().map(|(state, policy)| policy_row(state, policy, units::now_ms())));
         self.options.age = cx.response_age();
         cx.print(&POLICIES.print(&rows, "Volume", &self.options)?)
     }
@@ -97,21 +97,22 @@ impl BackupList {
             source: Some(self.source.to_source()?),
             all_volumes: volume.is_none(),
         };
-        let listed = cx.client().await?.backups.list_backup_snapshots(request).await;
-        let listed = listed.into_message().context("cannot list the snapshots")?;
-        let matching = listed.snapshots.iter().filter(|snapshot| {
-            filter::matches_any(filters, "destination", |wanted| snapshot.destination == wanted)
+        let response = cx.client().await?.backups.list_backup_snapshots(request).await;
+        let response = response.into_message().context("cannot list the snapshots")?;
+        let matching = response.snapshots.iter().filter(|snapshot| {
+            filter::matches_any(filters, "destination", |value| snapshot.destination == value)
                 && filter::matches_any(filters, "name", |part| snapshot.volume.contains(part))
-                && filter::matches_any(filters, "node", |wanted| snapshot.hostname == wanted)
+                && filter::matches_any(filters, "node", |value| snapshot.hostname == value)
         });
         let rows = Vec::from_iter(matching.map(|snapshot| self.snapshot_row(snapshot, units::now_ms())));
         let listing = if volume.is_some() { SNAPSHOTS } else { ALL_SNAPSHOTS };
         cx.print(&listing.print(&rows, "ID", &self.options)?)?;
         cx.out.flush()?;
-        match listed.errors.is_empty() {
+        match response.errors.is_empty() {
             true => Ok(()),
             false => {
-                Err(Failure::general(format!("the list is incomplete: {}", listed.errors.join("; "))).into())
+                Err(Failure::general(format!("the list is incomplete: {}", response.errors.join("; ")))
+                    .into())
             }
         }
     }

@@ -19,7 +19,7 @@ const START_INTERVAL: Duration = Duration::from_millis(500);
 /// Backs up a volume or the cluster, and fails unless every destination has the snapshot.
 pub async fn run(cx: &mut Context, volume: &str, waiting: &Waiting) -> Result<()> {
     let mut client = cx.client().await?;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let started =
         waiting.limit(start(cx, &mut client, volume), "the backup was still waiting to start").await;
     let run = started.with_context(|| format!("cannot back up {}", subject(volume)))?;
@@ -27,7 +27,7 @@ pub async fn run(cx: &mut Context, volume: &str, waiting: &Waiting) -> Result<()
         return Ok(writeln!(cx.out, "{}", label(volume))?);
     }
     let help = format!("the backup continues; stop it with `{}`", command("cancel", volume));
-    let result = waiting.limit_since(began, watch(cx, &mut client, volume, run), &help).await?;
+    let result = waiting.limit_since(started_at, watch(cx, &mut client, volume, run), &help).await?;
     for stored in &result.stored {
         writeln!(cx.out, "Stored snapshot {}.", format_stored(stored))?;
     }
@@ -38,12 +38,12 @@ pub async fn run(cx: &mut Context, volume: &str, waiting: &Waiting) -> Result<()
             Failure::general(format!("the backup of {} failed: {}", subject(volume), result.error)).into()
         );
     }
-    let took = format_duration(result.finished_at.since(result.started_at));
+    let elapsed = format_duration(result.finished_at.since(result.started_at));
     let paused = match u64::try_from(result.paused.as_micros().div_ceil(1000)).unwrap_or(u64::MAX) {
         0 => String::new(),
         millis => format!("; its writers were paused for {}", format_duration(Duration::from_millis(millis))),
     };
-    Ok(writeln!(cx.out, "Backed up {} in {took}{paused}.", subject(volume))?)
+    Ok(writeln!(cx.out, "Backed up {} in {elapsed}{paused}.", subject(volume))?)
 }
 
 /// Starts a run once it is its turn, and returns its ID.

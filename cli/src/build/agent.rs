@@ -27,8 +27,8 @@ impl Agents {
     pub fn new(sockets: BTreeMap<String, Option<PathBuf>>) -> Result<Self> {
         let mut agents = Self::default();
         for (id, path) in sockets {
-            let failure = |why: String| {
-                Failure::general(format!("cannot forward the SSH agent `{id}`: {why}"))
+            let failure = |reason: String| {
+                Failure::general(format!("cannot forward the SSH agent `{id}`: {reason}"))
                     .with_help("run `eval $(ssh-agent) && ssh-add KEY`, and pass `--ssh ID` without a path")
             };
             let path = path

@@ -191,7 +191,7 @@ impl Build {
             context,
             dockerfile: self.file.clone().map_or(Dockerfile::Default, Dockerfile::Path),
             contexts: self.build_context.iter().cloned().collect(),
-            secrets: secrets.map_err(|why| Failure::usage_error(format!("invalid --secret: {why}")))?,
+            secrets: secrets.map_err(|reason| Failure::usage_error(format!("invalid --secret: {reason}")))?,
             ssh: self.steps.ssh.iter().cloned().collect(),
             start: self.start(environment),
         })

@@ -140,7 +140,7 @@ fn open_context(source: Source, dockerfile: Dockerfile) -> Result<(BuildContext,
     let confined = Scope::Confined(&*context.tree);
     // Ignore files may be links out of a local context: they are not uploaded, and skipping one would expose files.
     let root = directory.as_deref().map_or(confined, Scope::Local);
-    let (place, text) = match dockerfile {
+    let (location, text) = match dockerfile {
         Dockerfile::Inline(text) => (None, read_limited(text.as_bytes(), DOCKERFILE_BYTES_MAX)),
         Dockerfile::Path(path) if path == Path::new("-") => {
             (None, read_limited(io::stdin().lock(), DOCKERFILE_BYTES_MAX))
@@ -164,12 +164,13 @@ fn open_context(source: Source, dockerfile: Dockerfile) -> Result<(BuildContext,
     };
     let text = text.context("cannot read the Dockerfile")?;
     if has_rules {
-        let own = place.iter().map(|(scope, path)| (*scope, path.with_added_extension("dockerignore")));
-        let mut files = own.chain([(root, ".dockerignore".into())]);
+        let specific_ignore =
+            location.iter().map(|(scope, path)| (*scope, path.with_added_extension("dockerignore")));
+        let mut files = specific_ignore.chain([(root, ".dockerignore".into())]);
         let rules = files.find_map(|(scope, path)| scope.read_rules(&path).transpose());
         context.ignore = rules.transpose()?.unwrap_or_default();
     }
-    let name = place.map_or("Dockerfile".into(), |(_, path)| path.display().to_string());
+    let name = location.map_or("Dockerfile".into(), |(_, path)| path.display().to_string());
     Ok((context, name, text))
 }
 
@@ -206,10 +207,10 @@ impl Scope<'_> {
                 path.is_file().then(|| read_file(&path, DOCKERFILE_BYTES_MAX)).transpose()
             }
             Self::Confined(tree) => {
-                let Some((found, Kind::File)) = resolve(tree, path.as_os_str().as_bytes())? else {
+                let Some((resolved, Kind::File)) = resolve(tree, path.as_os_str().as_bytes())? else {
                     return Ok(None);
                 };
-                let read = || read_limited(tree.open(&found)?, DOCKERFILE_BYTES_MAX);
+                let read = || read_limited(tree.open(&resolved)?, DOCKERFILE_BYTES_MAX);
                 read().map(Some).with_context(|| path.display().to_string())
             }
         }

@@ -31,7 +31,7 @@ pub async fn run(
     let responder = Responder::new(&inputs, sender.clone());
     let mut replies = FuturesUnordered::new();
     // The display numbers the steps of all builds together.
-    let (mut numbers, mut shell) = (BTreeMap::new(), None);
+    let (mut step_numbers, mut shell) = (BTreeMap::new(), None);
     loop {
         let message = tokio::select! {
             message = output.message() => message.map_err(|status| explain_status(&status))?,
@@ -44,10 +44,10 @@ pub async fn run(
             // The shell owns the terminal.
             Output::Step(_) | Output::Log(_) | Output::Warning(_) if shell.is_some() => {}
             Output::Step(step) => {
-                let number = *numbers.entry(step.id).or_insert_with(|| display.next_number());
+                let number = *step_numbers.entry(step.id).or_insert_with(|| display.next_number());
                 display.update(number, label, step);
             }
-            Output::Log(log) => display.log(numbers.get(&log.step).copied().unwrap_or(0), &log.data),
+            Output::Log(log) => display.log(step_numbers.get(&log.step).copied().unwrap_or(0), &log.data),
             Output::Warning(warning) => display.warn(label, &source.locate(&warning)),
             Output::ShellStarted(failure) => {
                 let Some(options) = &inputs.start.shell else {

@@ -88,13 +88,13 @@ fn expected_value_name(root: &Command, args: &[OsString]) -> Option<String> {
     let (last, before) = args.get(1..)?.split_last()?;
     let (mut command, mut position, mut option) = (root, 0, None);
     // Bash treats `=`, `:` and whatever follows them as separate words.
-    let mut continues = false;
+    let mut is_continuation = false;
     for word in before.iter().map(|word| word.to_string_lossy()) {
         if word == "=" || word == ":" {
-            continues = true;
+            is_continuation = true;
             continue;
         }
-        let is_rest = std::mem::take(&mut continues) && option.is_none();
+        let is_rest = std::mem::take(&mut is_continuation) && option.is_none();
         if is_rest || option.take().is_some() {
             continue;
         }
@@ -111,15 +111,15 @@ fn expected_value_name(root: &Command, args: &[OsString]) -> Option<String> {
     }
     let arg = match option {
         Some(option) => option,
-        None if continues => return None,
+        None if is_continuation => return None,
         None if last.to_string_lossy().starts_with('-') => return None,
         None => command.get_positionals().nth(position).or_else(|| {
             let last = command.get_positionals().last()?;
             last.get_num_args().is_some_and(|count| count.max_values() > 1).then_some(last)
         })?,
     };
-    let named = arg.get_value_names().and_then(|names| names.first());
-    Some(named.map_or_else(|| arg.get_id().as_str().to_uppercase(), ToString::to_string))
+    let value_name = arg.get_value_names().and_then(|names| names.first());
+    Some(value_name.map_or_else(|| arg.get_id().as_str().to_uppercase(), ToString::to_string))
 }
 
 /// The option that `word` names, if that option takes the next word as its value.
@@ -165,23 +165,23 @@ async fn find(cx: &Context, kinds: &str, names: &mut BTreeSet<String>) -> Result
     }
     for (word, kind) in [("SECRET", ContentKind::Secret), ("CONFIG", ContentKind::Config)] {
         if kinds.contains(word) {
-            let found = crate::content::list(&mut client, kind, &[], false).await?;
-            names.extend(found.into_iter().map(|(content, _)| content.name));
+            let contents = crate::content::list(&mut client, kind, &[], false).await?;
+            names.extend(contents.into_iter().map(|(content, _)| content.name));
         }
     }
     // These come last, because an older daemon rejects them.
     if kinds == "NAMESPACE" {
-        let listed =
+        let response =
             client.namespaces.list_namespaces(pb::ListNamespacesRequest::default()).await?.into_inner();
-        names.extend(listed.namespaces.into_iter().filter_map(|status| Some(status.namespace?.name)));
+        names.extend(response.namespaces.into_iter().filter_map(|status| Some(status.namespace?.name)));
     }
     if kinds == "USER_NAME" {
-        let listed = client.accounts.list_users(pb::ListUsersRequest::default()).await?.into_inner();
-        names.extend(listed.users.into_iter().map(|user| user.name));
+        let response = client.accounts.list_users(pb::ListUsersRequest::default()).await?.into_inner();
+        names.extend(response.users.into_iter().map(|user| user.name));
     }
     if kinds == "TOKEN_NAME" {
-        let listed = client.accounts.list_tokens(pb::ListTokensRequest {}).await?.into_inner();
-        names.extend(listed.tokens.into_iter().map(|token| token.name));
+        let response = client.accounts.list_tokens(pb::ListTokensRequest {}).await?.into_inner();
+        names.extend(response.tokens.into_iter().map(|token| token.name));
     }
     if kinds.contains("SYNC") {
         names.extend(client.git_syncs("").await?.into_iter().map(|sync| sync.name));
@@ -193,9 +193,9 @@ async fn find(cx: &Context, kinds: &str, names: &mut BTreeSet<String>) -> Result
         }
     }
     if kinds == "VOLUME" {
-        let listed = client.backup_policies().await?;
-        let volumes = listed.policies.into_iter().map(|policy| policy.volume);
-        names.extend(volumes.filter(|name| !name.is_empty()).chain(listed.unprotected));
+        let response = client.backup_policies().await?;
+        let volumes = response.policies.into_iter().map(|policy| policy.volume);
+        names.extend(volumes.filter(|name| !name.is_empty()).chain(response.unprotected));
     }
     Ok(())
 }

@@ -30,18 +30,18 @@ pub struct Create {
 impl Create {
     pub async fn run(self, kind: ContentKind, cx: &mut Context) -> Result<()> {
         let Self { name, file, allow_empty, labels, template_driver } = self;
-        let what = || format!("cannot create {kind} `{name}`");
-        let bytes = input::read(cx, kind, &name, &file, allow_empty).with_context(what)?;
+        let error_context = || format!("cannot create {kind} `{name}`");
+        let bytes = input::read(cx, kind, &name, &file, allow_empty).with_context(error_context)?;
         let mut client = cx.client().await?;
         let request = pb::CreateContentRequest {
             kind: pb::ContentKind::from(kind).into(),
             name: name.clone(),
             labels: labels.into_iter().collect(),
             template: template_driver.is_some(),
-            payload: client.add_payload(bytes.into()).await.with_context(what)?,
+            payload: client.add_payload(bytes.into()).await.with_context(error_context)?,
         };
         let created = client.control.create_content(request).await.into_message();
-        writeln!(cx.out, "{}", created.with_context(what)?.id)?;
+        writeln!(cx.out, "{}", created.with_context(error_context)?.id)?;
         Ok(())
     }
 }

@@ -18,11 +18,11 @@ pub fn read(
 ) -> Result<Vec<u8>> {
     let is_stdin = file.as_os_str() == "-";
     if is_stdin && kind == ContentKind::Secret && stdin().is_terminal() {
-        let entered = prompt_user(cx, &format!("Value of {name} (not shown): "), true, "specify a file")?;
-        if allow_empty && entered.is_empty() {
+        let input = prompt_user(cx, &format!("Value of {name} (not shown): "), true, "specify a file")?;
+        if allow_empty && input.is_empty() {
             return Ok(Vec::new());
         }
-        return Ok(validate_size(kind, "the entered value", entered.into_bytes())?);
+        return Ok(validate_size(kind, "the entered value", input.into_bytes())?);
     }
     let source = if is_stdin { "standard input".to_owned() } else { file.display().to_string() };
     // Reading one extra byte distinguishes an oversized file from one that just fits.

@@ -25,14 +25,14 @@ pub struct Inspect {
 impl Inspect {
     pub async fn run(self, kind: ContentKind, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
-        let found = super::list(&mut client, kind, &self.contents, true).await?;
-        let found = found.iter().map(|(content, bytes)| (content, bytes.as_deref()));
+        let contents = super::list(&mut client, kind, &self.contents, true).await?;
+        let contents = contents.iter().map(|(content, bytes)| (content, bytes.as_deref()));
         let text = if self.pretty {
             let texts: Result<Vec<String>, _> =
-                found.map(|(content, bytes)| format_pretty(content, bytes)).collect();
+                contents.map(|(content, bytes)| format_pretty(content, bytes)).collect();
             texts?.join("\n")
         } else {
-            let rendered = found.map(|(content, bytes)| view::content::render_content(content, bytes));
+            let rendered = contents.map(|(content, bytes)| view::content::render_content(content, bytes));
             let views: Vec<_> =
                 rendered.map(|content| inspect::with_response_age(content, cx.response_age())).collect();
             inspect::print(&views, self.format.as_deref())?

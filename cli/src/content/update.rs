@@ -40,10 +40,10 @@ impl Update {
     /// Runs the command and waits for the services that use the object.
     pub async fn run(self, kind: ContentKind, cx: &mut Context) -> Result<()> {
         let Self { content: name, file, allow_empty, label_add, label_rm, dry, wait } = self;
-        let what = || format!("cannot update {kind} `{name}`");
+        let error_context = || format!("cannot update {kind} `{name}`");
         let replace_labels = !label_add.is_empty() || !label_rm.is_empty();
         let bytes = match &file {
-            Some(file) => Some(input::read(cx, kind, &name, file, allow_empty).with_context(what)?),
+            Some(file) => Some(input::read(cx, kind, &name, file, allow_empty).with_context(error_context)?),
             None if replace_labels => None,
             None => {
                 let failure = Failure::usage_error(format!("nothing to update in {kind} `{name}`"));
@@ -54,9 +54,10 @@ impl Update {
         };
         let mut client = cx.client().await?;
         let shows_diff = dry.is_enabled() && kind == ContentKind::Config;
-        let mut found =
-            list(&mut client, kind, std::slice::from_ref(&name), shows_diff).await.with_context(what)?;
-        let Some((before, old_bytes)) = found.pop() else {
+        let mut contents = list(&mut client, kind, std::slice::from_ref(&name), shows_diff)
+            .await
+            .with_context(error_context)?;
+        let Some((before, old_bytes)) = contents.pop() else {
             return Err(Failure::general(format!("no such {kind}: `{name}`")).into());
         };
         let absent = label_rm.iter().filter(|key| !before.labels.contains_key(*key));
@@ -69,7 +70,7 @@ impl Update {
             print_diff(cx, diff_config(&before.name, old, new))?;
         }
         let payload = match bytes {
-            Some(bytes) => client.add_payload(bytes.into()).await.with_context(what)?,
+            Some(bytes) => client.add_payload(bytes.into()).await.with_context(error_context)?,
             None => String::new(),
         };
         let request = pb::UpdateContentRequest {
@@ -83,9 +84,13 @@ impl Update {
             author: crate::change_author(),
         };
         if dry.is_enabled() {
-            return dry.print_plan(cx, &mut client, What::UpdateContent(request)).await.with_context(what);
+            return dry
+                .print_plan(cx, &mut client, What::UpdateContent(request))
+                .await
+                .with_context(error_context);
         }
-        let updated = client.control.update_content(request).await.into_message().with_context(what)?;
+        let updated =
+            client.control.update_content(request).await.into_message().with_context(error_context)?;
         if let Some(declaration) = before.declaration.filter(|_| file.is_some() && updated.changed) {
             cx.print_warnings(&[format!(
                 "{kind} {name} belongs to stack {}; this value lasts only until the stack's file for it \

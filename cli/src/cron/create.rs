@@ -40,13 +40,16 @@ impl Create {
         let networks = self.job.networks().to_vec();
         let mut job = self.job.into_spec()?;
         self.dependencies.apply(&mut job);
-        let what = format!("cannot create `{}`", job.name);
+        let error_context = format!("cannot create `{}`", job.name);
         let mut client = cx.client().await?;
         self.registry.store_credentials(cx, &mut client, &job).await?;
         let pb::CreateServiceRequest { spec: job, networks, .. } =
             build_request(&mut client, job, networks).await?;
         let request = pb::PutCronJobRequest { spec: Some((&spec).into()), job, networks, version: None };
-        super::print_changed(cx, client.cron.create_cron_job(request).await.into_message().context(what)?)
+        super::print_changed(
+            cx,
+            client.cron.create_cron_job(request).await.into_message().context(error_context)?,
+        )
     }
 }
 

@@ -38,7 +38,10 @@ pub struct CronOptions {
 
 impl CronOptions {
     pub fn apply(self, spec: &mut CronSpec) {
-        set(&mut spec.schedule.expressions, Some(self.schedule).filter(|all| !all.is_empty()));
+        set(
+            &mut spec.schedule.expressions,
+            Some(self.schedule).filter(|expressions| !expressions.is_empty()),
+        );
         set(&mut spec.schedule.timezone, self.timezone);
         set(&mut spec.overlap, self.overlap);
         set(&mut spec.catch_up, self.catch_up);
@@ -63,8 +66,8 @@ pub fn for_cron_jobs(arg: Arg) -> Arg {
     let id = arg.get_id().as_str();
     let rejected =
         SERVICE_ONLY.into_iter().find(|(prefixes, _)| prefixes.iter().any(|it| id.starts_with(it)));
-    if let Some((_, why)) = rejected {
-        return arg.hide(true).value_parser(move |_: &str| Err::<String, _>(why));
+    if let Some((_, reason)) = rejected {
+        return arg.hide(true).value_parser(move |_: &str| Err::<String, _>(reason));
     }
     match id {
         "mode" => {

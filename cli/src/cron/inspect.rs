@@ -63,10 +63,11 @@ fn format_pretty(cron: &CronJob, networks: &BTreeMap<String, String>) -> Result<
     }
     let mut rows = "\nTIME\tRUN\tSTATE\tDURATION\tMESSAGE\n".to_owned();
     for run in &cron.history {
-        let took = run.finished_at.zip(run.started_at).map(|(end, start)| format_duration(end.since(start)));
-        let (at, took) = (format_scheduled(&spec.schedule, run.scheduled_at), took.unwrap_or_default());
+        let elapsed =
+            run.finished_at.zip(run.started_at).map(|(end, start)| format_duration(end.since(start)));
+        let (at, elapsed) = (format_scheduled(&spec.schedule, run.scheduled_at), elapsed.unwrap_or_default());
         let manual = if run.manual { " (manual)" } else { "" };
-        writeln!(rows, "{at}\t{}{manual}\t{}\t{took}\t{}", run.name, run.state, run.message)?;
+        writeln!(rows, "{at}\t{}{manual}\t{}\t{elapsed}\t{}", run.name, run.state, run.message)?;
     }
     Ok(text + &table::align_columns(&rows))
 }

@@ -23,11 +23,11 @@ pub struct Update {
 
 impl Update {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let what = || format!("cannot update `{}`", self.name);
+        let error_context = || format!("cannot update `{}`", self.name);
         let mut client = cx.client().await?;
-        let mut cron = client.cron_job(&self.name).await.with_context(what)?;
+        let mut cron = client.cron_job(&self.name).await.with_context(error_context)?;
         self.cron.apply(&mut cron.spec);
-        self.job.update_spec(cx, &mut client, &mut cron.job).await.with_context(what)?;
+        self.job.update_spec(cx, &mut client, &mut cron.job).await.with_context(error_context)?;
         self.registry.store_credentials(cx, &mut client, &cron.job).await?;
         let request = pb::PutCronJobRequest {
             spec: Some((&cron.spec).into()),
@@ -37,7 +37,7 @@ impl Update {
         };
         super::print_changed(
             cx,
-            client.cron.update_cron_job(request).await.into_message().with_context(what)?,
+            client.cron.update_cron_job(request).await.into_message().with_context(error_context)?,
         )
     }
 }

@@ -9,9 +9,9 @@ const SAMPLES_PER_BAR: usize = 5;
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 /// Charts for tasks or nodes. `name` maps an ID to its name.
-pub(super) fn charts<'a>(all: &[UsageSeries], name: impl Fn(&str) -> &'a str) -> Vec<String> {
+pub(super) fn charts<'a>(all_series: &[UsageSeries], name: impl Fn(&str) -> &'a str) -> Vec<String> {
     let mut lines = Vec::new();
-    for used in all {
+    for used in all_series {
         let cpus = |milli: u32| format!("{:.2} CPUs", f64::from(milli) / 1e3);
         let charts = [
             chart(name(&used.id), &used.milli_cpus, cpus),

@@ -30,7 +30,7 @@ pub(super) async fn watch_snapshots(
     tokio::spawn(async move { followed.watch_cluster(reader).await });
     let (mut snapshot, mut cache) = (Snapshot::default(), TaskCache::default());
     loop {
-        let began = Instant::now();
+        let started_at = Instant::now();
         snapshot.refresh(&mut client, &ages, &events, &mut cache).await;
         sender.send_if_modified(|rendered| {
             let has_changed = *rendered != snapshot;
@@ -39,7 +39,7 @@ pub(super) async fn watch_snapshots(
             }
             has_changed
         });
-        events.wait_for_next_refresh(began.elapsed()).await;
+        events.wait_for_next_refresh(started_at.elapsed()).await;
     }
 }
 

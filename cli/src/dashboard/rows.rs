@@ -57,15 +57,15 @@ pub(super) struct Row {
     pub(super) previous: String,
 }
 
-/// The rows of a list, worst first. `within` is the ID of the service or node whose tasks to list.
-pub(super) fn rows(list: List, within: Option<&str>, snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
+/// The rows of a list, worst first. `scope` is the ID of the service or node whose tasks to list.
+pub(super) fn rows(list: List, scope: Option<&str>, snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
     let mut rows: Vec<Row> = match list {
         List::Problems => return problems(snapshot, now_ms),
         List::Events => {
-            return snapshot.events.values().rev().map(|one| event(one, snapshot, now_ms)).collect();
+            return snapshot.events.values().rev().map(|entry| event(entry, snapshot, now_ms)).collect();
         }
         List::Services => services(snapshot).collect(),
-        List::Tasks => tasks(snapshot, within, now_ms).collect(),
+        List::Tasks => tasks(snapshot, scope, now_ms).collect(),
         List::Nodes => nodes(snapshot).collect(),
     };
     rows.sort_by(order);
@@ -89,7 +89,7 @@ fn format_elapsed(since_ms: u64, now_ms: u64) -> String {
 
 fn problems(snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
     let row = |problem: &Problem| {
-        let of = if problem.name.is_empty() { &problem.of } else { &problem.name };
+        let subject = if problem.name.is_empty() { &problem.of } else { &problem.name };
         let since = format_elapsed(problem.since_ms, now_ms);
         let mut details = vec![problem.message.clone()];
         if !problem.command.is_empty() {
@@ -110,7 +110,7 @@ fn problems(snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
             } else {
                 DisplayStatus::Bad
             },
-            text: format!("{of}\t{since}\t{}", problem.message),
+            text: format!("{subject}\t{since}\t{}", problem.message),
             details: details.join("\n"),
             ..Row::default()
         }
@@ -128,7 +128,7 @@ fn event(event: &Event, snapshot: &Snapshot, now_ms: u64) -> Row {
     let node = snapshot.nodes.get(&event.node).map_or(event.node.as_str(), |node| node.name.as_str());
     let is_bad =
         ["fail", "miss", "reject", "orphan", "health_status: unhealthy"].contains(&event.action.as_str());
-    let what = format!("{} {}", event.kind, event.action);
+    let description = format!("{} {}", event.kind, event.action);
     Row {
         // Containers belong to tasks.
         kind: if event.service.is_empty() { kind(&event.kind) } else { "task" },
@@ -136,12 +136,12 @@ fn event(event: &Event, snapshot: &Snapshot, now_ms: u64) -> Row {
         name: event.name.clone(),
         display_status: if is_bad { DisplayStatus::Bad } else { DisplayStatus::Ended },
         text: format!(
-            "{}\t{what}\t{}\t{node}\t{}",
+            "{}\t{description}\t{}\t{node}\t{}",
             format_elapsed(event.at_ms, now_ms),
             event.name,
             event.message
         ),
-        details: format!("{what}: {}\n{}", event.name, event.message.replace(", ", "\n")),
+        details: format!("{description}: {}\n{}", event.name, event.message.replace(", ", "\n")),
         ..Row::default()
     }
 }
@@ -165,15 +165,15 @@ fn services(snapshot: &Snapshot) -> impl Iterator<Item = Row> {
     })
 }
 
-fn tasks(snapshot: &Snapshot, within: Option<&str>, now_ms: u64) -> impl Iterator<Item = Row> {
-    let past = snapshot.tasks.iter().filter(|(_, task)| task.is_past);
-    let past: BTreeMap<(&str, &str), &String> =
-        past.map(|(id, task)| ((task.service.as_str(), task.name.as_str()), id)).collect();
-    let wanted = snapshot
+fn tasks(snapshot: &Snapshot, scope: Option<&str>, now_ms: u64) -> impl Iterator<Item = Row> {
+    let past_tasks = snapshot.tasks.iter().filter(|(_, task)| task.is_past);
+    let past_tasks: BTreeMap<(&str, &str), &String> =
+        past_tasks.map(|(id, task)| ((task.service.as_str(), task.name.as_str()), id)).collect();
+    let visible_tasks = snapshot
         .tasks
         .iter()
-        .filter(move |(_, task)| within.is_none_or(|within| task.service == within || task.node == within));
-    wanted.map(move |(id, task)| {
+        .filter(move |(_, task)| scope.is_none_or(|scope| task.service == scope || task.node == scope));
+    visible_tasks.map(move |(id, task)| {
         let node = snapshot.nodes.get(&task.node).map_or(task.node.as_str(), |node| node.name.as_str());
         let since = format_elapsed(task.since_ms, now_ms);
         Row {
@@ -182,7 +182,7 @@ fn tasks(snapshot: &Snapshot, within: Option<&str>, now_ms: u64) -> impl Iterato
             name: task.name.clone(),
             display_status: task.display_status,
             text: format!("{}\t{}\t{node}\t{since}\t{}", task.name, task.state, task.message),
-            previous: past
+            previous: past_tasks
                 .get(&(task.service.as_str(), task.name.as_str()))
                 .copied()
                 .cloned()

@@ -61,8 +61,8 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn rows(&self, snapshot: &Snapshot, now_ms: u64) -> Vec<Row> {
-        let within = self.within.as_ref().map(|(id, _)| id.as_str());
-        let mut rows = rows(self.list, within, snapshot, now_ms);
+        let scope = self.within.as_ref().map(|(id, _)| id.as_str());
+        let mut rows = rows(self.list, scope, snapshot, now_ms);
         let filter = self.filter.to_lowercase();
         rows.retain(|row| {
             (!self.problems_only || row.display_status <= DisplayStatus::Waiting)
@@ -77,8 +77,8 @@ impl State {
         if rows.get(*index).is_some_and(|row| row.id == *id) {
             return *index;
         }
-        let found = rows.iter().position(|row| !id.is_empty() && row.id == *id);
-        found.unwrap_or(*index).min(rows.len().saturating_sub(1))
+        let position = rows.iter().position(|row| !id.is_empty() && row.id == *id);
+        position.unwrap_or(*index).min(rows.len().saturating_sub(1))
     }
 
     /// Handles a key press. `rows` are the current list's rows, and `size` is the available width and height.
@@ -198,8 +198,8 @@ impl State {
             }
             KeyCode::Enter => {
                 if let Some(TextInput::Jump(name)) = self.typing.take() {
-                    let named = |list: &&List| !name.is_empty() && list.name().starts_with(&name);
-                    if let Some(list) = List::ALL.iter().find(named) {
+                    let matches_name = |list: &&List| !name.is_empty() && list.name().starts_with(&name);
+                    if let Some(list) = List::ALL.iter().find(matches_name) {
                         self.show(*list, None);
                     }
                 }

@@ -102,13 +102,14 @@ impl Enable {
     fn request(&self, cluster: &pb::GetClusterResponse) -> Result<pb::UpdateClusterRequest> {
         let acme = self.acme_email.clone().map(|email| {
             let server = self.acme_server.clone().unwrap_or_default();
-            let same = cluster.acme.clone().filter(|known| known.server == server).unwrap_or_default();
-            let eab_kid = self.acme_eab_kid.clone().unwrap_or(same.eab_kid);
+            let existing =
+                cluster.acme.clone().filter(|current| current.server == server).unwrap_or_default();
+            let eab_kid = self.acme_eab_kid.clone().unwrap_or(existing.eab_kid);
             pb::Acme {
                 email,
                 server,
                 eab_kid,
-                eab_secret: self.acme_eab_secret.clone().unwrap_or(same.eab_secret),
+                eab_secret: self.acme_eab_secret.clone().unwrap_or(existing.eab_secret),
             }
         });
         let has_options =
@@ -149,15 +150,15 @@ impl LabelOptions {
                 (&mut settings.https_entry_points, Some(443)),
                 (&mut settings.unserved_entry_points, None),
             ] {
-                list.retain(|known| !known.eq_ignore_ascii_case(name));
+                list.retain(|existing| !existing.eq_ignore_ascii_case(name));
                 list.extend((*port == its_port).then(|| name.clone()));
             }
         }
-        for (given, list) in [
+        for (values, list) in [
             (&self.default_middlewares, &mut settings.default_middlewares),
             (&self.ignore_tls_options, &mut settings.ignored_tls_options),
         ] {
-            if let Some(names) = given {
+            if let Some(names) = values {
                 *list =
                     names.iter().map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()).collect();
             }

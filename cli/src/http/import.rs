@@ -47,12 +47,12 @@ impl Import {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let text =
             std::fs::read(&self.file).with_context(|| format!("cannot read {}", self.file.display()))?;
-        let found = read(&text).map_err(|why| {
-            Failure::general(format!("{} is not a Traefik certificate file: {why}", self.file.display()))
+        let certificates = read(&text).map_err(|reason| {
+            Failure::general(format!("{} is not a Traefik certificate file: {reason}", self.file.display()))
         })?;
         let mut client = cx.client().await?;
         let mut rejected = Vec::new();
-        for (host, pem) in found {
+        for (host, pem) in certificates {
             let Some(pem) = pem else {
                 writeln!(cx.out, "{host}: rejected: the certificate or key is not Base64-encoded PEM")?;
                 rejected.push(host);

@@ -37,14 +37,14 @@ impl Ls {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         filter::validate_keys(&self.options.filters, &["service"])?;
         let mut client = cx.client().await?;
-        let listed = fetch_routes(&mut client, pb::ListRoutesRequest::default()).await?;
+        let response = fetch_routes(&mut client, pb::ListRoutesRequest::default()).await?;
         self.options.age = cx.response_age();
         let is_shown =
             |service: &str| filter::matches_any(&self.options.filters, "service", |name| name == service);
         let rows: Vec<Struct> =
-            listed.routes.iter().filter(|route| is_shown(&route.service)).map(table_row).collect();
+            response.routes.iter().filter(|route| is_shown(&route.service)).map(table_row).collect();
         cx.print(&LISTING.print(&rows, "Address", &self.options)?)?;
-        let warnings = listed.warnings.into_iter().filter(|warning| is_shown(&warning.service));
+        let warnings = response.warnings.into_iter().filter(|warning| is_shown(&warning.service));
         let mut warnings: Vec<String> = warnings.map(|warning| warning.text).collect();
         warnings.extend(super::port_conflict_warnings(&super::services(&mut client).await?));
         warnings.extend(super::nodes::partial_coverage_warning(&mut client).await?);

@@ -41,9 +41,9 @@ impl Renew {
         for host in &waiting {
             writeln!(cx.out, "{host}: requesting a certificate")?;
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         while !self.detach && !waiting.is_empty() {
-            if began.elapsed() > self.timeout {
+            if started_at.elapsed() > self.timeout {
                 let failure =
                     Failure::new(ExitStatus::TimedOut, format!("still waiting for {}", waiting.join(", ")));
                 return Err(failure

@@ -4,14 +4,14 @@ use crate::{Client, Failure, IntoMessage, pb};
 use anyhow::{Context as _, Result};
 
 /// Sends an update and verifies that it took effect: an older leader ignores these settings but still reports success.
-pub(super) async fn update_settings(client: &mut Client, wanted: pb::UpdateClusterRequest) -> Result<()> {
+pub(super) async fn update_settings(client: &mut Client, request: pb::UpdateClusterRequest) -> Result<()> {
     client
         .control
-        .update_cluster(wanted.clone())
+        .update_cluster(request.clone())
         .await
         .into_message()
         .context("cannot update the cluster")?;
-    if !has_settings(&super::fetch_cluster(client).await?, &wanted) {
+    if !has_settings(&super::fetch_cluster(client).await?, &request) {
         let failure = Failure::general("the leader runs an older version that does not support this setting");
         return Err(failure.with_help("upgrade all managers first").into());
     }
@@ -25,11 +25,11 @@ pub(super) fn needs_upgrade() -> Failure {
 }
 
 /// Whether a cluster has these settings.
-fn has_settings(cluster: &pb::GetClusterResponse, wanted: &pb::UpdateClusterRequest) -> bool {
-    let acme = wanted.acme.as_ref().filter(|acme| !acme.email.is_empty());
-    wanted.http_labels.is_none_or(|count| count == cluster.http_labels)
+fn has_settings(cluster: &pb::GetClusterResponse, request: &pb::UpdateClusterRequest) -> bool {
+    let acme = request.acme.as_ref().filter(|acme| !acme.email.is_empty());
+    request.http_labels.is_none_or(|count| count == cluster.http_labels)
         && (acme.is_none() || cluster.acme.is_some())
-        && (wanted.gateways.is_none() || cluster.gateways.is_some())
+        && (request.gateways.is_none() || cluster.gateways.is_some())
 }
 
 #[cfg(test)]

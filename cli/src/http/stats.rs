@@ -56,8 +56,8 @@ impl Stats {
         filter::validate_keys(&self.options.filters, &["service"])?;
         let mut client = cx.client().await?;
         let (mut sums, mut warnings) = fetch_totals(&mut client).await?;
-        if let Some(during) = self.during {
-            tokio::time::sleep(during).await;
+        if let Some(duration) = self.during {
+            tokio::time::sleep(duration).await;
             let before = std::mem::take(&mut sums);
             (sums, warnings) = fetch_totals(&mut client).await?;
             subtract_baseline(&mut sums, &before);
@@ -80,7 +80,7 @@ async fn fetch_totals(client: &mut Client) -> Result<(TotalsByRevision, Vec<Stri
         .nodes;
     let (mut sums, mut warnings) = (TotalsByRevision::new(), Vec::new());
     for pb::NodeUsage { node, problem, r#use } in nodes {
-        match r#use.and_then(|all| all.http) {
+        match r#use.and_then(|usage| usage.http) {
             Some(http) => add(&mut sums, http),
             None if problem.is_empty() => {
                 warnings.push(format!("node {node} runs an older version that does not count requests"));
@@ -122,16 +122,16 @@ fn subtract_baseline(sums: &mut TotalsByRevision, before: &TotalsByRevision) {
 impl RequestTotals {
     /// The upper bound of the bucket that contains this percentile.
     fn format_percentile(&self, percent: u64) -> String {
-        let all: u64 = self.latency_buckets.values().sum();
-        let mut below = 0;
+        let total: u64 = self.latency_buckets.values().sum();
+        let mut cumulative = 0;
         let bound = self.latency_buckets.iter().find(|(_, responses)| {
-            below += **responses;
-            below * 100 >= all * percent
+            cumulative += **responses;
+            cumulative * 100 >= total * percent
         });
         let slowest = self.latency_buckets.keys().rev().find(|bound| **bound != u32::MAX);
         match (bound, slowest) {
             (Some((&u32::MAX, _)), Some(slowest)) => format!("> {slowest} ms"),
-            (Some((bound, _)), _) if all > 0 => format!("≤ {bound} ms"),
+            (Some((bound, _)), _) if total > 0 => format!("≤ {bound} ms"),
             _ => "--".to_owned(),
         }
     }

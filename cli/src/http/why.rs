@@ -75,23 +75,28 @@ impl Why {
         };
         let request = |probe| pb::ListRoutesRequest { preview: None, probe: Some(probe) };
         let mut client = cx.client().await?;
-        let mut found = ls::fetch_routes(&mut client, request(probe.clone())).await?;
+        let mut response = ls::fetch_routes(&mut client, request(probe.clone())).await?;
         // Without a scheme, browsers fall back to HTTP.
-        if is_tls.is_none() && !has_working_route(&found) {
-            let plain = ls::fetch_routes(&mut client, request(Probe { is_tls: false, ..probe })).await?;
-            found = if has_working_route(&plain) || found.routes.is_empty() { plain } else { found };
+        if is_tls.is_none() && !has_working_route(&response) {
+            let http_routes =
+                ls::fetch_routes(&mut client, request(Probe { is_tls: false, ..probe })).await?;
+            response = if has_working_route(&http_routes) || response.routes.is_empty() {
+                http_routes
+            } else {
+                response
+            };
         }
-        let Some(route) = found.routes.first() else {
+        let Some(route) = response.routes.first() else {
             let failure = Failure::general(format!("no route matches the request for {host}"));
             return Err(failure.with_help("`rswarm http ls` shows all routes").into());
         };
-        cx.print(&render(route, found.is_redirected))?;
+        cx.print(&render(route, response.is_redirected))?;
         if route.problem.is_empty() { Ok(()) } else { Err(Failure::general(route.problem.clone()).into()) }
     }
 }
 
-fn has_working_route(found: &pb::ListRoutesResponse) -> bool {
-    found.routes.first().is_some_and(|route| route.problem.is_empty())
+fn has_working_route(response: &pb::ListRoutesResponse) -> bool {
+    response.routes.first().is_some_and(|route| route.problem.is_empty())
 }
 
 fn render(route: &pb::RouteStatus, is_redirected: bool) -> String {

@@ -81,15 +81,15 @@ fn table_rows(details: &pb::ImageDetails, no_trunc: bool, now_ms: u64) -> Result
     let row = |step: HistoryEntry| {
         let size = if step.empty_layer { 0 } else { sizes.next().unwrap_or(0) };
         let at_ms = step.created.as_deref().and_then(|text| parse_time_ms(text, 0).ok()).unwrap_or(0);
-        let by = step.created_by.split_whitespace().collect::<Vec<_>>().join(" ");
-        let by = match no_trunc || by.chars().count() <= STEP_CHARS_MAX {
-            true => by,
-            false => by.chars().take(STEP_CHARS_MAX - 1).chain(['…']).collect(),
+        let created_by = step.created_by.split_whitespace().collect::<Vec<_>>().join(" ");
+        let created_by = match no_trunc || created_by.chars().count() <= STEP_CHARS_MAX {
+            true => created_by,
+            false => created_by.chars().take(STEP_CHARS_MAX - 1).chain(['…']).collect(),
         };
         Struct::new("step")
             .with("Comment", step.comment)
             .with("CreatedAt", Value::time_ms(at_ms))
-            .with("CreatedBy", by)
+            .with("CreatedBy", created_by)
             .with(
                 "CreatedSince",
                 if at_ms == 0 { "N/A".into() } else { units::format_time_ago(at_ms, now_ms) },

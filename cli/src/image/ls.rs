@@ -69,10 +69,10 @@ fn render(images: &[pb::Image], no_trunc: bool, now_ms: u64, options: &ListOptio
         let references = if image.references.is_empty() { &nameless[..] } else { &image.references };
         for reference in references {
             let (repository, tag) = repository_and_tag(reference);
-            let named =
+            let matches_name =
                 |pattern: &str| glob::matches(pattern, reference) || glob::matches(pattern, repository);
-            let dangling = |wanted: &str| filter::is_true(wanted) == image.references.is_empty();
-            if filter::matches_any(&options.filters, "reference", named)
+            let dangling = |value: &str| filter::is_true(value) == image.references.is_empty();
+            if filter::matches_any(&options.filters, "reference", matches_name)
                 && filter::matches_any(&options.filters, "dangling", dangling)
             {
                 rows.push((repository.to_owned(), tag.to_owned(), image));

@@ -23,14 +23,14 @@ pub struct Pull {
 
 impl Pull {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
-        let what = || format!("cannot pull `{}`", self.reference);
+        let error_context = || format!("cannot pull `{}`", self.reference);
         let request = pb::PullImageRequest {
             reference: self.reference.clone(),
             platform: self.platform.as_ref().map(ToString::to_string).unwrap_or_default(),
             ..Default::default()
         };
         let mut stream =
-            cx.client().await?.local.pull_image(request).await.into_message().with_context(what)?;
+            cx.client().await?.local.pull_image(request).await.into_message().with_context(error_context)?;
         let mut progress = cx.new_progress();
         let mut layers: Vec<pb::ImageProgress> = Vec::new();
         let mut last = None;
@@ -43,8 +43,9 @@ impl Pull {
                 show_layer(cx, &mut progress, &mut layers, message)?;
             }
         }
-        let last =
-            last.ok_or_else(|| Failure::general("the pull ended without a result")).with_context(what)?;
+        let last = last
+            .ok_or_else(|| Failure::general("the pull ended without a result"))
+            .with_context(error_context)?;
         if !self.quiet {
             writeln!(cx.out, "Digest: {}", last.digest)?;
         }
@@ -76,9 +77,9 @@ pub fn show_layer(
 /// The length of a progress bar, in characters.
 const BAR_WIDTH: usize = 30;
 
-/// A bar such as `[=====>    ]`, filled in proportion to `done` of `total`.
-fn progress_bar(done: u64, total: u64) -> String {
-    let full = usize::try_from(done.min(total) * BAR_WIDTH as u64 / total.max(1)).unwrap_or(0);
+/// A bar such as `[=====>    ]`, filled in proportion to `done_bytes` of `total`.
+fn progress_bar(done_bytes: u64, total: u64) -> String {
+    let full = usize::try_from(done_bytes.min(total) * BAR_WIDTH as u64 / total.max(1)).unwrap_or(0);
     format!("[{}>{}]", "=".repeat(full), " ".repeat(BAR_WIDTH - full))
 }
 

@@ -31,11 +31,11 @@ impl Save {
         let Some(path) = &self.output else { return copy(&mut stream, cx.out.raw_writer()).await };
         // An existing archive of this name is kept until the new one is complete.
         let part = temp_path(path);
-        let what = || format!("cannot write {}", path.display());
-        let file = std::fs::File::create(&part).with_context(what)?;
+        let error_context = || format!("cannot write {}", path.display());
+        let file = std::fs::File::create(&part).with_context(error_context)?;
         let mut out = std::io::BufWriter::new(file);
         let written = copy(&mut stream, &mut out).await;
-        let written = written.and_then(|()| std::fs::rename(&part, path).with_context(what));
+        let written = written.and_then(|()| std::fs::rename(&part, path).with_context(error_context));
         if written.is_err() {
             // A partial archive is useless.
             let _ = std::fs::remove_file(&part);

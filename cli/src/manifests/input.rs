@@ -92,8 +92,9 @@ impl InputOptions {
         for entry in walk.sort_by_file_path(Path::cmp).build() {
             let path = entry.with_context(|| format!("cannot read {}", directory.display()))?.into_path();
             let parent = path.parent().unwrap_or(directory).display();
-            let reject =
-                |what: &str, help: String| Failure::general(format!("{parent} is {what}")).with_help(help);
+            let reject = |description: &str, help: String| {
+                Failure::general(format!("{parent} is {description}")).with_help(help)
+            };
             ensure!(
                 !path.ends_with("Chart.yaml"),
                 reject(

@@ -24,9 +24,11 @@ pub fn report(cx: &mut Context, documents: &[Document], diagnostics: &[Diagnosti
 
 fn locate(by_name: &BTreeMap<[&str; 2], Vec<&Document>>, diagnostic: &Diagnostic) -> String {
     let key = &diagnostic.object;
-    let named = || by_name.get(&[key.kind.as_str(), key.name.as_str()]).into_iter().flatten().rev();
-    let found = named().find(|it| it.object.namespace() == key.namespace);
-    match found.or_else(|| named().find(|it| it.object.namespace().is_empty() || key.namespace.is_empty())) {
+    let candidates = || by_name.get(&[key.kind.as_str(), key.name.as_str()]).into_iter().flatten().rev();
+    let found = candidates().find(|it| it.object.namespace() == key.namespace);
+    match found
+        .or_else(|| candidates().find(|it| it.object.namespace().is_empty() || key.namespace.is_empty()))
+    {
         Some(document) => format!("{}: {diagnostic}", document.source.locate(&diagnostic.path)),
         // A change can also affect objects that were applied earlier.
         None => diagnostic.to_string(),

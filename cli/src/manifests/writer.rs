@@ -72,9 +72,9 @@ impl<'a> Writer<'a> {
             let is_new = self.printed.insert(format!("{namespace}/{kind}/{name}"));
             if outcome.change != "unchanged" || is_new && !wait.is_quiet() {
                 let is_implied = ["", DEFAULT_NAMESPACE, &self.namespace].contains(&&*namespace);
-                let place = if is_implied { String::new() } else { format!(" in {namespace}") };
+                let location = if is_implied { String::new() } else { format!(" in {namespace}") };
                 let mode = if dry.is_enabled() { " (dry run)" } else { "" };
-                writeln!(self.cx.out, "{kind}/{name} {}{place}{mode}", outcome.change)?;
+                writeln!(self.cx.out, "{kind}/{name} {}{location}{mode}", outcome.change)?;
             }
         }
         self.cx.out.flush()?;

@@ -70,7 +70,7 @@ impl NamespaceOptions {
             }
         }
         replace_list(&mut namespace.hosts, &hosts);
-        for (given, amount) in [
+        for (value, amount) in [
             (self.default_limit_cpu, &mut namespace.defaults.limits.nano_cpus),
             (self.default_limit_memory, &mut namespace.defaults.limits.memory_bytes),
             (self.default_reserve_cpu, &mut namespace.defaults.reservations.nano_cpus),
@@ -80,7 +80,7 @@ impl NamespaceOptions {
             (self.max_cpu, &mut namespace.container_max.nano_cpus),
             (self.max_memory, &mut namespace.container_max.memory_bytes),
         ] {
-            *amount = given.unwrap_or(*amount);
+            *amount = value.unwrap_or(*amount);
         }
         if !self.default_constraint.is_empty() {
             let parsed =
@@ -108,8 +108,8 @@ fn parse_quota(text: &str) -> Result<Quota, String> {
         return Ok(Quota::Host(value.to_owned()));
     }
     let resource = QuotaResource::of(name).ok_or_else(|| {
-        let all = Vec::from_iter(QuotaResource::ALL.iter().map(|it| it.word())).join(", ");
-        format!("unknown resource; expected {all} or hosts")
+        let resource_names = Vec::from_iter(QuotaResource::ALL.iter().map(|it| it.word())).join(", ");
+        format!("unknown resource; expected {resource_names} or hosts")
     })?;
     let limit = match resource {
         _ if value == "none" => None,

@@ -38,13 +38,13 @@ async fn fetch(cx: &mut Context, names: &[String]) -> Result<pb::ListNamespacesR
     response.into_message().context("cannot read namespaces")
 }
 
-fn decode(all: Vec<pb::NamespaceStatus>) -> Result<Vec<(Namespace, Used)>> {
-    all.into_iter().map(|it| Ok((decode_one(it.namespace.unwrap_or_default())?, it.used))).collect()
+fn decode(statuses: Vec<pb::NamespaceStatus>) -> Result<Vec<(Namespace, Used)>> {
+    statuses.into_iter().map(|it| Ok((decode_one(it.namespace.unwrap_or_default())?, it.used))).collect()
 }
 
 /// Replaces a list if its flag was given. The value `none` clears it.
-fn replace_list<T: FromIterator<String>>(list: &mut T, given: &[String]) {
-    if !given.is_empty() {
-        *list = given.iter().filter(|it| *it != "none").cloned().collect();
+fn replace_list<T: FromIterator<String>>(list: &mut T, values: &[String]) {
+    if !values.is_empty() {
+        *list = values.iter().filter(|it| *it != "none").cloned().collect();
     }
 }

@@ -42,12 +42,12 @@ const LISTING: ListFormat = ListFormat {
 impl Ls {
     pub async fn run(mut self, cx: &mut Context) -> Result<()> {
         filter::validate_keys(&self.options.filters, &["name"])?;
-        let mut all = decode(fetch(cx, &[]).await?.namespaces)?;
-        all.retain(|(it, _)| {
+        let mut namespaces = decode(fetch(cx, &[]).await?.namespaces)?;
+        namespaces.retain(|(it, _)| {
             filter::matches_any(&self.options.filters, "name", |name| it.name.starts_with(name))
         });
         self.options.age = cx.response_age();
-        cx.print(&LISTING.print(&Vec::from_iter(all.iter().map(table_row)), "Name", &self.options)?)
+        cx.print(&LISTING.print(&Vec::from_iter(namespaces.iter().map(table_row)), "Name", &self.options)?)
     }
 }
 
@@ -55,9 +55,10 @@ impl Inspect {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let response = fetch(cx, &self.names).await?;
         let of_cluster: AdmissionPolicy = decode_one(response.cluster_policy.unwrap_or_default())?;
-        let all = decode(response.namespaces)?;
-        let named = self.names.iter().filter_map(|name| all.iter().find(|(it, _)| it.name == *name));
-        let views = named.map(|it| render(it).with("ClusterPolicy", render_policy(&of_cluster)));
+        let namespaces = decode(response.namespaces)?;
+        let selected =
+            self.names.iter().filter_map(|name| namespaces.iter().find(|(it, _)| it.name == *name));
+        let views = selected.map(|it| render(it).with("ClusterPolicy", render_policy(&of_cluster)));
         let views = Vec::from_iter(views.map(|it| inspect::with_response_age(it.into(), cx.response_age())));
         cx.print(&inspect::print(&views, self.format.as_deref())?)
     }

@@ -31,7 +31,7 @@ impl Usage {
                 cx.namespace().filter(|it| !it.is_empty() && *it != ALL_NAMESPACES).map(String::from),
             );
         }
-        let all = decode(fetch(cx, &self.names).await?.namespaces)?;
+        let namespaces = decode(fetch(cx, &self.names).await?.namespaces)?;
         let period_seconds = u32::try_from(self.since.unwrap_or_default().as_secs()).unwrap_or(u32::MAX);
         let response = cx
             .client()
@@ -52,7 +52,7 @@ impl Usage {
             };
         let mut rows = "NAMESPACE\tRESOURCE\tQUOTA\tUSED\tRESERVED\tMEASURED\n".to_owned();
         let mut views: Vec<Value> = Vec::new();
-        for (namespace, mut used) in all {
+        for (namespace, mut used) in namespaces {
             let name = &namespace.name;
             used.insert(
                 QuotaResource::VolumeBytes.to_string(),

@@ -95,25 +95,25 @@ fn render(
     }
     for (at, (id, verdict)) in paths.networks.iter().enumerate() {
         let network = name(id);
-        let word = if verdict.is_allowed() { "yes" } else { "no" };
-        let why = match verdict {
+        let yes_or_no = if verdict.is_allowed() { "yes" } else { "no" };
+        let reason = match verdict {
             PolicyDecision::Open => {
                 format!("network {network} is not isolated, and {target} accepts all connections on it")
             }
             PolicyDecision::Allowed(entry) => format!("on network {network}, {target} allows {entry}"),
             PolicyDecision::Missing { isolated } => {
-                let listed: Vec<String> = to.spec.endpoint.allow.iter().map(ToString::to_string).collect();
-                let listed = if listed.is_empty() { "nobody".to_owned() } else { listed.join(", ") };
+                let allowed: Vec<String> = to.spec.endpoint.allow.iter().map(ToString::to_string).collect();
+                let allowed = if allowed.is_empty() { "nobody".to_owned() } else { allowed.join(", ") };
                 let network = match isolated {
                     true => format!("network {network} is isolated, and"),
                     false => format!("on network {network},"),
                 };
-                format!("{network} {target} allows {listed}, not {source} to port {port}/{protocol}")
+                format!("{network} {target} allows {allowed}, not {source} to port {port}/{protocol}")
             }
         };
         match at {
-            0 => writeln!(text, "{word}: {why}")?,
-            _ => writeln!(text, "    by IP address, {word}: {why}")?,
+            0 => writeln!(text, "{yes_or_no}: {reason}")?,
+            _ => writeln!(text, "    by IP address, {yes_or_no}: {reason}")?,
         }
         if at == 0 && !verdict.is_allowed() {
             writeln!(text, "    rswarm service update --allow-from-add {source}:{port}/{protocol} {target}")?;

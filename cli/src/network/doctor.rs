@@ -52,10 +52,10 @@ fn render(report: &pb::DoctorReport) -> Result<String> {
                 writeln!(problems, "\n{from} to {to}: {}", pair.problem)?;
             }
             measured |= pair.throughput.is_some();
-            if let Some(why) =
-                pair.throughput.as_ref().map(|response| &response.error).filter(|why| !why.is_empty())
+            if let Some(error) =
+                pair.throughput.as_ref().map(|response| &response.error).filter(|error| !error.is_empty())
             {
-                writeln!(problems, "\n{from} to {to}: cannot measure throughput: {why}")?;
+                writeln!(problems, "\n{from} to {to}: cannot measure throughput: {error}")?;
             }
         }
     }

@@ -28,15 +28,15 @@ impl Inspect {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let mut client = cx.client().await?;
         let (nodes, response) = list_nodes(&mut client).await?;
-        let named = self.nodes.iter().map(|name| find(&nodes, &response.self_id, name));
-        let named: Vec<&Node> = named.collect::<Result<_, _>>()?;
-        let ids: Vec<String> = named.iter().map(|node| node.id.to_string()).collect();
+        let selected = self.nodes.iter().map(|name| find(&nodes, &response.self_id, name));
+        let selected: Vec<&Node> = selected.collect::<Result<_, _>>()?;
+        let ids: Vec<String> = selected.iter().map(|node| node.id.to_string()).collect();
         let tasks =
             client.tasks(pb::ListTasksRequest { nodes: ids.clone(), ..Default::default() }).await?.tasks;
-        let whole = self.pretty || matches!(self.format.as_deref(), None | Some("json"));
+        let shows_all_fields = self.pretty || matches!(self.format.as_deref(), None | Some("json"));
         // The leader collects the nodes' usage, and with `--stale` there may be no leader.
         let measured = match cx.stale_read_age.is_none()
-            && (whole || usage::uses_any_field(self.format.as_deref(), ["Usage"]))
+            && (shows_all_fields || usage::uses_any_field(self.format.as_deref(), ["Usage"]))
         {
             true => {
                 usage::fetch_node_usage(
@@ -58,7 +58,7 @@ impl Inspect {
                     &usages,
                 )
             };
-            named.iter().map(pretty).collect::<Result<Vec<_>, _>>()?.join("\n")
+            selected.iter().map(pretty).collect::<Result<Vec<_>, _>>()?.join("\n")
         } else {
             let view = |node: &Node| {
                 view::node::node_view(
@@ -68,8 +68,10 @@ impl Inspect {
                     Some(&usages),
                 )
             };
-            let views: Vec<_> =
-                named.iter().map(|node| inspect::with_response_age(view(node), cx.response_age())).collect();
+            let views: Vec<_> = selected
+                .iter()
+                .map(|node| inspect::with_response_age(view(node), cx.response_age()))
+                .collect();
             inspect::print(&views, self.format.as_deref())?
         };
         cx.print(&text)
@@ -95,7 +97,7 @@ fn manager_status(node: &Node, response: &pb::ListNodesResponse) -> Option<Manag
 /// The tasks that are still on a drained node, with the reasons.
 fn remaining_tasks<'a>(node: &Node, response: &'a pb::ListNodesResponse) -> Vec<&'a pb::Remaining> {
     let id = node.id.to_string();
-    response.remaining.iter().filter(|left| left.node_id == id).collect()
+    response.remaining.iter().filter(|task| task.node_id == id).collect()
 }
 
 fn format_pretty(
@@ -134,8 +136,8 @@ fn format_pretty(
     writeln!(text, " Address:\t\t{}", node.addr)?;
     if !remaining.is_empty() {
         writeln!(text, "Tasks left to drain:")?;
-        for left in remaining {
-            writeln!(text, " - {}: {}", left.name, left.why)?;
+        for task in remaining {
+            writeln!(text, " - {}: {}", task.name, task.why)?;
         }
     }
     if let Some(manager) = manager {

@@ -102,11 +102,11 @@ fn render(
             && filter::matches_any(filters, "name", |name| node.hostname.contains(name))
             && filter::matches_any(filters, "role", |role| node.role.to_string().eq_ignore_ascii_case(role))
             && filter::matches_any(filters, "status", |status| status_name(node.status).eq_ignore_ascii_case(status))
-            && filter::matches_any(filters, "availability", |is| {
-                availability_name(node.availability).eq_ignore_ascii_case(is)
+            && filter::matches_any(filters, "availability", |value| {
+                availability_name(node.availability).eq_ignore_ascii_case(value)
             })
             // A join succeeds or fails immediately, so no membership is ever pending.
-            && filter::matches_any(filters, "membership", |is| is.eq_ignore_ascii_case("accepted"))
+            && filter::matches_any(filters, "membership", |value| value.eq_ignore_ascii_case("accepted"))
             && filter::labels(filters, "label", &node.labels)
             && filter::labels(filters, "node.label", &node.labels)
     });

@@ -124,19 +124,19 @@ async fn list_nodes(client: &mut Client) -> Result<(Vec<Node>, pb::ListNodesResp
 
 /// Sets the role of each node in turn. A failure does not stop the others.
 async fn set_role(cx: &mut Context, nodes: &[String], role: pb::Role) -> Result<()> {
-    let (done, already) = match role {
+    let (success_message, unchanged_message) = match role {
         pb::Role::Manager => ("promoted to a manager", "is already a manager"),
         _ => ("demoted to a worker", "is already a worker"),
     };
     let mut client = cx.client().await?;
     cx.run_for_each(nodes, async |cx, node| {
-        let named = client.resolve_node_name(node).await?;
-        let request = pb::UpdateNodeRequest { node: named, role: Some(role.into()), ..Default::default() };
+        let resolved = client.resolve_node_name(node).await?;
+        let request = pb::UpdateNodeRequest { node: resolved, role: Some(role.into()), ..Default::default() };
         let response = client.control.update_node(request).await.into_message();
         let response = response.with_context(|| format!("cannot change the role of `{node}`"))?;
         match response.changed {
-            true => writeln!(cx.out, "Node {node} {done}.")?,
-            false => writeln!(cx.out, "Node {node} {already}.")?,
+            true => writeln!(cx.out, "Node {node} {success_message}.")?,
+            false => writeln!(cx.out, "Node {node} {unchanged_message}.")?,
         }
         if response.vote_pending {
             let vote = if role == pb::Role::Manager {

@@ -19,11 +19,11 @@ impl Ps {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         self.options.check()?;
         let mut client = cx.client().await?;
-        let (known, response) = list_nodes(&mut client).await?;
+        let (all_nodes, response) = list_nodes(&mut client).await?;
         let ids = self
             .nodes
             .iter()
-            .map(|name| find(&known, &response.self_id, name).map(|node| node.id.to_string()));
+            .map(|name| find(&all_nodes, &response.self_id, name).map(|node| node.id.to_string()));
         let nodes = ids.collect::<Result<_, _>>()?;
         let tasks = client.tasks(pb::ListTasksRequest { nodes, ..Default::default() }).await?;
         ps::print(cx, &mut client, tasks, self.options).await

@@ -24,8 +24,8 @@ impl Rm {
         let mut client = cx.client().await?;
         cx.run_for_each(&self.nodes, async |cx, node| {
             if self.force && !self.keep_volumes && std::io::stdin().is_terminal() {
-                let (nodes, listed) = super::list_nodes(&mut client).await?;
-                let id = super::find(&nodes, &listed.self_id, node)?.id.to_string();
+                let (nodes, node_list) = super::list_nodes(&mut client).await?;
+                let id = super::find(&nodes, &node_list.self_id, node)?.id.to_string();
                 anyhow::ensure!(
                     crate::volume::cluster::confirm_data_loss(cx, &id).await?,
                     "`{node}` was not removed"

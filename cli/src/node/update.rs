@@ -72,15 +72,19 @@ impl Update {
             taints_rm: self.taint_rm.iter().map(ToString::to_string).collect(),
         };
         if self.dry.is_enabled() {
-            let what = || format!("cannot update `{}`", self.node);
-            return self.dry.print_plan(cx, &mut client, What::UpdateNode(request)).await.with_context(what);
+            let error_context = || format!("cannot update `{}`", self.node);
+            return self
+                .dry
+                .print_plan(cx, &mut client, What::UpdateNode(request))
+                .await
+                .with_context(error_context);
         }
         let drains = self.availability == Some(AvailabilityArg::Drain);
         let mut emptied = None;
         if self.move_volumes {
             anyhow::ensure!(drains, Failure::usage_error("--move-volumes needs `--availability drain`"));
-            let (nodes, listed) = super::list_nodes(&mut client).await?;
-            let id = emptied.insert(super::find(&nodes, &listed.self_id, &self.node)?.id.to_string());
+            let (nodes, node_list) = super::list_nodes(&mut client).await?;
+            let id = emptied.insert(super::find(&nodes, &node_list.self_id, &self.node)?.id.to_string());
             // Move the volumes before the drain, so that tasks keep running while their data is copied.
             evacuate_node(cx, &mut client, id)
                 .await

@@ -30,20 +30,20 @@ pub fn validate_keys(filters: &[Filter], keys: &[&str]) -> Result<()> {
     match filters.iter().find(|filter| !keys.contains(&filter.key.as_str())) {
         None => Ok(()),
         Some(filter) => {
-            let why = format!("invalid filter `{}`", filter.key);
-            Err(Failure::usage_error(why).with_help(format!("valid filters: {}", keys.join(", "))).into())
+            let message = format!("invalid filter `{}`", filter.key);
+            Err(Failure::usage_error(message).with_help(format!("valid filters: {}", keys.join(", "))).into())
         }
     }
 }
 
 /// Checks that the filters on `key` have valid values.
-pub fn validate_values(filters: &[Filter], key: &str, known: &[&str]) -> Result<()> {
-    let is_known = |value: &str| known.iter().any(|known| known.eq_ignore_ascii_case(value));
+pub fn validate_values(filters: &[Filter], key: &str, allowed: &[&str]) -> Result<()> {
+    let is_known = |value: &str| allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(value));
     match values(filters, key).find(|value| !is_known(value)) {
         None => Ok(()),
         Some(value) => {
             let failure = Failure::usage_error(format!("invalid value for filter {key}: `{value}`"));
-            Err(failure.with_help(format!("valid values for {key}: {}", known.join(", "))).into())
+            Err(failure.with_help(format!("valid values for {key}: {}", allowed.join(", "))).into())
         }
     }
 }
@@ -64,15 +64,15 @@ pub fn values<'a>(filters: &'a [Filter], key: &'a str) -> impl Iterator<Item = &
 }
 
 /// Whether any filter on `key` matches. Also true if there is no filter on `key`.
-pub fn matches_any(filters: &[Filter], key: &str, holds: impl Fn(&str) -> bool) -> bool {
+pub fn matches_any(filters: &[Filter], key: &str, predicate: impl Fn(&str) -> bool) -> bool {
     let mut conditions = filters.iter().filter(|filter| filter.key == key).peekable();
-    conditions.peek().is_none() || conditions.any(|filter| holds(&filter.value))
+    conditions.peek().is_none() || conditions.any(|filter| predicate(&filter.value))
 }
 
 /// Whether `labels` matches every filter on `key`. A filter value is `NAME` or `NAME=VALUE`.
 pub fn labels(filters: &[Filter], key: &str, labels: &BTreeMap<String, String>) -> bool {
     filters.iter().filter(|filter| filter.key == key).all(|filter| match filter.value.split_once('=') {
-        Some((name, value)) => labels.get(name).is_some_and(|is| is == value),
+        Some((name, value)) => labels.get(name).is_some_and(|actual| actual == value),
         None => labels.contains_key(&filter.value),
     })
 }

@@ -24,28 +24,32 @@ pub fn parse<P: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<P, E
         let help = P::command().try_get_matches_from([&*args[0], "--help".as_ref()]);
         return Err(help.expect_err("--help always returns an error"));
     }
-    let plain = help::with_help_text(P::command());
-    let args = expand_alias(&plain, args);
-    let mut root = flags::with_values(plain.clone());
-    let found = root.try_get_matches_from_mut(&args);
-    let parsed = found
-        .and_then(|mut found| P::from_arg_matches_mut(&mut found).map_err(|error| error.format(&mut root)));
-    parsed.map_err(|error| tips::replace(without_flag_values(error, &plain, &args), &plain, &args))
+    let base_command = help::with_help_text(P::command());
+    let args = expand_alias(&base_command, args);
+    let mut root = flags::with_values(base_command.clone());
+    let matches = root.try_get_matches_from_mut(&args);
+    let parsed = matches.and_then(|mut matches| {
+        P::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut root))
+    });
+    parsed.map_err(|error| {
+        tips::replace(without_flag_values(error, &base_command, &args), &base_command, &args)
+    })
 }
 
 /// A parser for an enum of the model, given its variants and their names.
 pub(crate) fn one_of<T: Copy + Send + Sync>(
-    all: &'static [T],
+    choices: &'static [T],
     name: fn(T) -> &'static str,
 ) -> impl TypedValueParser<Value = T> {
-    PossibleValuesParser::new(all.iter().copied().map(name))
-        .try_map(move |text| all.iter().copied().find(|value| name(*value) == text).ok_or("unknown value"))
+    PossibleValuesParser::new(choices.iter().copied().map(name)).try_map(move |text| {
+        choices.iter().copied().find(|value| name(*value) == text).ok_or("unknown value")
+    })
 }
 
 /// Regenerates the error or help without flag values, which would show as `--detach[=<DETACH>]`.
 fn without_flag_values(error: Error, root: &Command, args: &[OsString]) -> Error {
-    let plain = root.clone().try_get_matches_from(args).err();
-    plain.filter(|plain| plain.kind() == error.kind()).unwrap_or(error)
+    let base_error = root.clone().try_get_matches_from(args).err();
+    base_error.filter(|base_error| base_error.kind() == error.kind()).unwrap_or(error)
 }
 
 /// Parses the arguments of one command, for its tests. The first is the command name.
@@ -53,6 +57,6 @@ fn without_flag_values(error: Error, root: &Command, args: &[OsString]) -> Error
 pub(crate) fn arguments<A: clap::Args>(
     args: impl IntoIterator<Item = impl Into<OsString> + Clone>,
 ) -> Result<A, Error> {
-    let mut found = A::augment_args(Command::new("rswarm")).try_get_matches_from(args)?;
-    A::from_arg_matches_mut(&mut found)
+    let mut matches = A::augment_args(Command::new("rswarm")).try_get_matches_from(args)?;
+    A::from_arg_matches_mut(&mut matches)
 }

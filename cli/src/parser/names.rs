@@ -85,7 +85,7 @@ const COMPOSE_OPTIONS: [&str; 10] = [
 fn move_compose_options(args: &mut [OsString], compose: usize) {
     let mut command = compose + 1;
     while let Some(option) = args.get(command).filter(|word| word.as_encoded_bytes().starts_with(b"-")) {
-        command += 1 + usize::from(COMPOSE_OPTIONS.iter().any(|known| option == known));
+        command += 1 + usize::from(COMPOSE_OPTIONS.iter().any(|candidate| option == candidate));
     }
     let is_renamed = |word: &OsString| {
         ALIASES.iter().any(|(name, _)| name.strip_prefix("compose ").is_some_and(|name| word == name))
@@ -109,11 +109,11 @@ pub fn expand_alias(root: &Command, mut args: Vec<OsString>) -> Vec<OsString> {
     if args[at] == "compose" {
         move_compose_options(&mut args, at);
     }
-    for (dockers, ours) in ALIASES {
+    for (dockers, replacement) in ALIASES {
         let count = dockers.split(' ').count();
-        let typed = args.iter().skip(at).take(count);
-        if typed.eq(dockers.split(' ')) {
-            drop(args.splice(at..at + count, ours.split(' ').map(OsString::from)));
+        let input = args.iter().skip(at).take(count);
+        if input.eq(dockers.split(' ')) {
+            drop(args.splice(at..at + count, replacement.split(' ').map(OsString::from)));
             break;
         }
     }

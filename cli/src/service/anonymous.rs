@@ -53,11 +53,11 @@ fn keeps_volumes(service: &Service) -> bool {
 async fn services(client: &mut Client, names: &[String]) -> Vec<Service> {
     let mut found = Vec::new();
     for name in names {
-        let listed = client
+        let response = client
             .services(std::slice::from_ref(name))
             .await
             .and_then(|it| decode_all::<_, Service>(it.services));
-        found.extend(listed.into_iter().flatten().filter(|service| service.spec.name == *name));
+        found.extend(response.into_iter().flatten().filter(|service| service.spec.name == *name));
     }
     found
 }

@@ -62,9 +62,9 @@ impl Autoscale {
     /// Changes the policy, and waits if that changes the replica count.
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let Self { service: name, disable, options, wait } = self;
-        let what = || format!("cannot autoscale `{name}`");
+        let error_context = || format!("cannot autoscale `{name}`");
         let mut client = cx.client().await?;
-        let service = find(&mut client, &name).await.with_context(what)?;
+        let service = find(&mut client, &name).await.with_context(error_context)?;
         let current = service.autoscale.as_ref().map(|it| it.policy.clone());
         let is_query = !disable && options == PolicyOptions::default();
         let policy = if disable { None } else { Some(options.apply(current)?) };
@@ -78,7 +78,8 @@ impl Autoscale {
             policy: policy.as_ref().map(Into::into),
             author: crate::change_author(),
         };
-        let updated = client.autoscaling.set_autoscale(request).await.into_message().with_context(what)?;
+        let updated =
+            client.autoscaling.set_autoscale(request).await.into_message().with_context(error_context)?;
         cx.print_warnings(&updated.warnings)?;
         writeln!(cx.out, "{name}: {summary}")?;
         let count = service.effective_mode().replicas().unwrap_or(0);

@@ -43,16 +43,19 @@ impl DependsOnChanges {
 
 /// Parses a dependency such as `db` or `db=healthy`. Also accepts Compose's condition names.
 fn parse_dependency(text: &str) -> Result<(String, Condition), String> {
-    let (name, word) = text.split_once('=').unwrap_or((text, "started"));
+    let (name, condition_name) = text.split_once('=').unwrap_or((text, "started"));
     let conditions = [
         ("started", Condition::Started),
         ("healthy", Condition::Healthy),
         ("completed", Condition::Completed),
     ];
-    let known = conditions.iter().find(|(short, condition)| [*short, condition.word()].contains(&word));
-    match known {
+    let matching =
+        conditions.iter().find(|(short, condition)| [*short, condition.word()].contains(&condition_name));
+    match matching {
         Some((_, condition)) => Ok((name.to_owned(), *condition)),
-        None => Err(format!("invalid condition `{word}`: expected `started`, `healthy` or `completed`")),
+        None => {
+            Err(format!("invalid condition `{condition_name}`: expected `started`, `healthy` or `completed`"))
+        }
     }
 }
 

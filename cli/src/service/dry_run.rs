@@ -43,8 +43,8 @@ impl DryRun {
     }
 
     /// Prints the effects that a request would have.
-    pub async fn print_plan(&self, cx: &mut Context, client: &mut Client, what: What) -> Result<()> {
-        let request = pb::PlannedRequest { what: Some(what) };
+    pub async fn print_plan(&self, cx: &mut Context, client: &mut Client, operation: What) -> Result<()> {
+        let request = pb::PlannedRequest { what: Some(operation) };
         let plan = client.diagnostics.rehearse(request).await.into_message()?;
         self.print_rehearsal(cx, client, plan).await
     }
@@ -107,23 +107,23 @@ pub async fn volume_move_lines(client: &mut Client, plan: &pb::Rehearsal) -> Vec
         return Vec::new();
     };
     let pb::ListClusterVolumesResponse { volumes, node_names } = listed.into_inner();
-    let follows = |listed: &pb::list_cluster_volumes_response::Listed| {
+    let describe_move = |listed: &pb::list_cluster_volumes_response::Listed| {
         let is_movable =
             |it: &&pb::ClusterVolume| matches!(it.kind(), pb::VolumeKind::Named | pb::VolumeKind::Anonymous);
         let volume = listed.volume.as_ref().filter(is_movable).filter(|it| it.scope == "single")?;
-        let uses = |placement: &Place| {
+        let uses_volume = |placement: &Place| {
             placement
                 .name
                 .rsplit_once('.')
                 .is_some_and(|(service, _)| listed.services.iter().any(|it| it == service))
         };
-        let placement = moved
-            .iter()
-            .find(|placement| uses(placement) && node_names.get(&volume.home) == Some(&placement.before))?;
+        let placement = moved.iter().find(|placement| {
+            uses_volume(placement) && node_names.get(&volume.home) == Some(&placement.before)
+        })?;
         Some((volume.clone(), placement.name.clone()))
     };
-    let moving: Vec<_> = volumes.iter().filter_map(follows).collect();
-    let measured = match moving.is_empty() {
+    let moves: Vec<_> = volumes.iter().filter_map(describe_move).collect();
+    let measured = match moves.is_empty() {
         true => None,
         false => client.control.measure_volumes(pb::MeasureVolumesRequest::default()).await.ok(),
     };
@@ -138,7 +138,7 @@ pub async fn volume_move_lines(client: &mut Client, plan: &pb::Rehearsal) -> Vec
             copy.map_or("size unknown".to_owned(), |copy| size(copy.bytes))
         )
     };
-    moving.iter().map(line).collect()
+    moves.iter().map(line).collect()
 }
 
 /// The changes as the lines of a diff, by object.
@@ -180,32 +180,37 @@ fn render(plan: &pb::Rehearsal, volumes: &[String]) -> Result<String> {
     if plan.differences.is_empty() {
         text += "No changes to the desired state.\n";
     }
-    let stay = plan.places.iter().filter(|placement| placement.fate() == Fate::Stays).count();
-    if plan.places.len() > stay {
+    let unchanged_count = plan.places.iter().filter(|placement| placement.fate() == Fate::Stays).count();
+    if plan.places.len() > unchanged_count {
         writeln!(text, "\n{}", format_task_changes(plan)?.trim_end())?;
     }
     if !volumes.is_empty() {
         writeln!(text, "\n{}", volumes.join("\n"))?;
     }
-    if stay > 0 {
-        writeln!(text, "\n{stay} {} unchanged.", if stay == 1 { "task stays" } else { "tasks stay" })?;
+    if unchanged_count > 0 {
+        writeln!(
+            text,
+            "\n{unchanged_count} {} unchanged.",
+            if unchanged_count == 1 { "task stays" } else { "tasks stay" }
+        )?;
     }
     if !plan.peaks.is_empty() {
         let mut rows =
             "\nRESERVED ON\tCPUS NOW\tAT MOST\tTHEN\tOF\tMEMORY NOW\tAT MOST\tTHEN\tOF\n".to_owned();
         for Peak { node, before, most, after, capacity } in &plan.peaks {
-            let all = [before, most, after, capacity].map(|resources| resources.unwrap_or_default());
-            let of_cpus: Vec<String> = all.iter().map(|resources| format_cpus(resources.nano_cpus)).collect();
+            let columns = [before, most, after, capacity].map(|resources| resources.unwrap_or_default());
+            let of_cpus: Vec<String> =
+                columns.iter().map(|resources| format_cpus(resources.nano_cpus)).collect();
             let of_memory: Vec<String> =
-                all.iter().map(|resources| format_memory(resources.memory_bytes)).collect();
+                columns.iter().map(|resources| format_memory(resources.memory_bytes)).collect();
             writeln!(rows, "{node}\t{}\t{}", of_cpus.join("\t"), of_memory.join("\t"))?;
         }
         text += &table::align_columns(&rows);
     }
-    let took = format_duration(Duration::from_millis(plan.took_ms));
+    let elapsed = format_duration(Duration::from_millis(plan.took_ms));
     match plan.settled {
-        true => writeln!(text, "\nEstimated time: {took}, plus pulls and startup. Nothing was changed.")?,
-        false => writeln!(text, "\nThe change does NOT converge after {took}. Nothing was changed.")?,
+        true => writeln!(text, "\nEstimated time: {elapsed}, plus pulls and startup. Nothing was changed.")?,
+        false => writeln!(text, "\nThe change does NOT converge after {elapsed}. Nothing was changed.")?,
     }
     Ok(text)
 }
@@ -216,10 +221,10 @@ pub fn format_task_changes(plan: &pb::Rehearsal) -> Result<String> {
     for placement in plan.places.iter().filter(|placement| placement.fate() != Fate::Stays) {
         let Place { name, before, after, note, .. } = placement;
         let or_none = |node: &str| if node.is_empty() { "-".to_owned() } else { node.to_owned() };
-        let why = if note.is_empty() { String::new() } else { format!(", pending: {note}") };
+        let pending_note = if note.is_empty() { String::new() } else { format!(", pending: {note}") };
         writeln!(
             rows,
-            "{name}\t{}\t{}\t{}{why}",
+            "{name}\t{}\t{}\t{}{pending_note}",
             or_none(before),
             or_none(after),
             placement_outcome(placement)
@@ -268,8 +273,8 @@ pub fn file(plan: &pb::Rehearsal) -> Value {
 
 /// Reads the plan from a file.
 pub fn read(path: &Path) -> Result<Vec<u8>> {
-    let what = || format!("cannot read the plan in {}", path.display());
-    let size = std::fs::metadata(path).with_context(what)?.len();
+    let error_context = || format!("cannot read the plan in {}", path.display());
+    let size = std::fs::metadata(path).with_context(error_context)?.len();
     if size > FILE_MAX {
         return Err(Failure::general(format!(
             "{} is not a plan file: too large ({size} bytes)",
@@ -277,9 +282,9 @@ pub fn read(path: &Path) -> Result<Vec<u8>> {
         ))
         .into());
     }
-    let text = std::fs::read_to_string(path).with_context(what)?;
-    let no_plan = |why: String| {
-        Failure::general(format!("{} is not a plan file: {why}", path.display()))
+    let text = std::fs::read_to_string(path).with_context(error_context)?;
+    let no_plan = |reason: String| {
+        Failure::general(format!("{} is not a plan file: {reason}", path.display()))
             .with_help("create one with --plan-out FILE, as in `rswarm service update --plan-out FILE …`")
     };
     let file: Value = serde_json::from_str(&text).map_err(|error| no_plan(error.to_string()))?;

@@ -117,15 +117,15 @@ impl NetworkArg {
     pub async fn update_networks(
         client: &mut Client,
         joined: &[Self],
-        left: &[String],
+        removed: &[String],
         spec: &mut ServiceSpec,
     ) -> Result<Vec<String>, Failure> {
-        if joined.is_empty() && left.is_empty() {
+        if joined.is_empty() && removed.is_empty() {
             return Ok(Vec::new());
         }
         let networks = lists::networks(client).await?;
         let namespace = namespace_of(&spec.name).to_owned();
-        Self::apply(joined, left, spec, |name| match namespace.as_str() {
+        Self::apply(joined, removed, spec, |name| match namespace.as_str() {
             DEFAULT_NAMESPACE => NetworkRef::find(networks.values(), name),
             namespace => NetworkRef::find(networks.values(), &qualify(namespace, name)),
         })
@@ -133,13 +133,13 @@ impl NetworkArg {
 
     fn apply(
         joined: &[Self],
-        left: &[String],
+        removed: &[String],
         spec: &mut ServiceSpec,
         find: impl Fn(&str) -> Result<NetworkRef, Rejection>,
     ) -> Result<Vec<String>, Failure> {
         let find = |name: &str| find(name).map_err(|rejection| Failure::general(rejection.to_string()));
         let mut warnings = Vec::new();
-        for name in left {
+        for name in removed {
             let network = find(name)?;
             warnings.extend(removal_warnings("--network-rm", &[name], |_| network.is_attached(spec)));
             network.detach(spec);
@@ -190,20 +190,20 @@ impl FromStr for TargetPort {
 impl TargetPort {
     /// Whether the option refers to this port.
     pub fn matches_port(&self, spec: &PortSpec) -> bool {
-        let Self(named) = self;
-        named.target == spec.target
-            && named.protocol == spec.protocol
-            && (named.published.is_none() || named.published == spec.published)
+        let Self(selector) = self;
+        selector.target == spec.target
+            && selector.protocol == spec.protocol
+            && (selector.published.is_none() || selector.published == spec.published)
     }
 }
 
 impl fmt::Display for TargetPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self(named) = self;
-        if let Some(published) = named.published {
+        let Self(selector) = self;
+        if let Some(published) = selector.published {
             write!(f, "{published}:")?;
         }
-        write!(f, "{}/{}", named.target, named.protocol)
+        write!(f, "{}/{}", selector.target, selector.protocol)
     }
 }
 

@@ -43,8 +43,8 @@ impl EnvVarArg {
 
 /// Adds a variable, or replaces its value in place.
 pub fn set_env(env: &mut Vec<EnvVar>, variable: EnvVar) {
-    match env.iter_mut().find(|known| known.name == variable.name) {
-        Some(known) => known.value = variable.value,
+    match env.iter_mut().find(|existing| existing.name == variable.name) {
+        Some(existing) => existing.value = variable.value,
         None => env.push(variable),
     }
 }

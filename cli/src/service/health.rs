@@ -97,17 +97,17 @@ impl HealthOptions {
             *health = HealthSpec { test: HealthTest::None, ..HealthSpec::default() };
         }
         let of_image = self.health_cmd == Some(HealthCommand(None));
-        let own = probe(self.health_cmd, self.health_http, self.health_tcp).or(self.health_test);
+        let custom_probe = probe(self.health_cmd, self.health_http, self.health_tcp).or(self.health_test);
         let times = [
             (&mut health.interval, self.health_interval),
             (&mut health.timeout, self.health_timeout),
             (&mut health.start_period, self.health_start_period),
             (&mut health.start_interval, self.health_start_interval),
         ];
-        let mut given = of_image || own.is_some() || self.health_retries.is_some();
+        let mut has_options = of_image || custom_probe.is_some() || self.health_retries.is_some();
         for (field, time) in times {
             if let Some(time) = time {
-                given = true;
+                has_options = true;
                 // Zero restores the image's value, as in Docker.
                 *field = Some(time).filter(|time| !time.is_zero());
             }
@@ -115,14 +115,16 @@ impl HealthOptions {
         if let Some(retries) = self.health_retries {
             health.retries = Some(retries).filter(|retries| *retries > 0);
         }
-        match own {
-            Some(own) => health.test = HealthTest::Probe(own),
-            None if of_image || given && health.test == HealthTest::None => health.test = HealthTest::Image,
+        match custom_probe {
+            Some(custom_probe) => health.test = HealthTest::Probe(custom_probe),
+            None if of_image || has_options && health.test == HealthTest::None => {
+                health.test = HealthTest::Image
+            }
             None => {}
         }
         let readiness = &mut container.readiness;
-        let never = self.ready_cmd == Some(HealthCommand(None));
-        if self.no_readiness || never {
+        let is_ready_cleared = self.ready_cmd == Some(HealthCommand(None));
+        if self.no_readiness || is_ready_cleared {
             *readiness = None;
         }
         if let Some(probe) = probe(self.ready_cmd, self.ready_http, self.ready_tcp).or(self.ready_test) {
@@ -163,14 +165,14 @@ pub fn write_pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Re
         HealthTest::None => writeln!(out, "  Test = none")?,
         HealthTest::Probe(probe) => writeln!(out, "  Test = {probe}")?,
     }
-    for (what, time) in [
+    for (label, time) in [
         ("Interval", interval),
         ("Timeout", timeout),
         ("Start Period", start_period),
         ("Start Interval", start_interval),
     ] {
         if let Some(time) = time {
-            writeln!(out, "  {what} = {}", format_duration(*time))?;
+            writeln!(out, "  {label} = {}", format_duration(*time))?;
         }
     }
     if let Some(retries) = retries {

@@ -15,10 +15,10 @@ pub async fn fetch_label_routes(client: &mut Client, services: &[pb::Service]) -
         return Vec::new();
     }
     // Managers of the first release cannot list routes, and their services must still be listed.
-    let Ok(listed) = client.control.list_routes(pb::ListRoutesRequest::default()).await else {
+    let Ok(response) = client.control.list_routes(pb::ListRoutesRequest::default()).await else {
         return Vec::new();
     };
-    listed.into_inner().routes.into_iter().filter(|route| route.from_labels).collect()
+    response.into_inner().routes.into_iter().filter(|route| route.from_labels).collect()
 }
 
 /// The hosts of a service's native routes and of its routes among `label_routes`: `*.a.test,b.test`.

@@ -93,9 +93,9 @@ impl HttpChanges {
     }
 }
 
-/// Whether `given`, a name with or without a value, matches `option`.
-fn matches_option(given: &str, option: &str) -> bool {
-    given == option || given == split(option).0
+/// Whether `input`, a name with or without a value, matches `option`.
+fn matches_option(input: &str, option: &str) -> bool {
+    input == option || input == split(option).0
 }
 
 /// Whether a new option replaces an old one. Repeatable options accumulate, and a header replaces the same header.

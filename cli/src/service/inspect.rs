@@ -51,7 +51,7 @@ impl Inspect {
 
 /// Formats a service for `--pretty`. `names` maps network IDs to names.
 fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<String, std::fmt::Error> {
-    let named = |network| network_name(network, names);
+    let name_of = |network| network_name(network, names);
     let mut text = String::new();
     let out = &mut text;
     let spec = &service.spec;
@@ -92,19 +92,19 @@ fn format_pretty(service: &Service, names: &BTreeMap<String, String>) -> Result<
     write_task(out, service, names)?;
     for (network, aliases) in &service.spec.endpoint.aliases {
         for alias in aliases {
-            writeln!(out, "Alias:\t\t{alias} on {}", named(network))?;
+            writeln!(out, "Alias:\t\t{alias} on {}", name_of(network))?;
         }
     }
     for (network, address) in &spec.task.addresses {
-        writeln!(out, "Address:\t{address} on {}", named(network))?;
+        writeln!(out, "Address:\t{address} on {}", name_of(network))?;
     }
     for (network, vip) in &service.endpoint.vips {
-        writeln!(out, "Virtual IP:\t{vip} on {}", named(network))?;
+        writeln!(out, "Virtual IP:\t{vip} on {}", name_of(network))?;
     }
     for endpoint in &spec.endpoint.named {
         writeln!(out, "Endpoint:\t{endpoint}")?;
         for (network, vip) in service.endpoint.named_vips.get(endpoint.name()).into_iter().flatten() {
-            writeln!(out, " Virtual IP:\t{vip} on {}", named(network))?;
+            writeln!(out, " Virtual IP:\t{vip} on {}", name_of(network))?;
         }
     }
     for subset in &spec.endpoint.subsets {
@@ -222,16 +222,16 @@ fn write_placement(out: &mut String, task: &TaskSpec) -> std::fmt::Result {
     Ok(())
 }
 
-fn update_config(out: &mut String, which: &str, config: &UpdateConfig) -> std::fmt::Result {
+fn update_config(out: &mut String, label: &str, config: &UpdateConfig) -> std::fmt::Result {
     let UpdateConfig { parallelism, delay, monitor, max_failure_permille, .. } = config;
-    writeln!(out, "{which}Config:\n Parallelism:\t{parallelism}")?;
+    writeln!(out, "{label}Config:\n Parallelism:\t{parallelism}")?;
     if !delay.is_zero() {
         writeln!(out, " Delay:\t\t{}", units::format_duration(*delay))?;
     }
     writeln!(out, " On failure:\t{}", config.failure_action.name())?;
     writeln!(out, " Monitoring Period: {}", units::format_duration(*monitor))?;
     writeln!(out, " Max failure ratio: {}", f64::from(*max_failure_permille) / 1000.0)?;
-    writeln!(out, " {which} order:\t{}", config.order.name())?;
+    writeln!(out, " {label} order:\t{}", config.order.name())?;
     if !config.healthy_time.is_zero() {
         writeln!(out, " Healthy time:\t{}", units::format_duration(config.healthy_time))?;
     }

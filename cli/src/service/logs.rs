@@ -103,17 +103,17 @@ impl LogOptions {
         let (mut client, mut streams) = (cx.client().await?, Vec::new());
         for of in of {
             let request = pb::LogsRequest { of: self.container.select_in(of), ..request.clone() };
-            let what = move || format!("cannot read the logs of `{of}`");
+            let error_context = move || format!("cannot read the logs of `{of}`");
             let stream = match log_stream::open(client.clone(), Query::Read(request.clone())).await {
                 Ok(stream) => stream,
                 Err(status) if local_tasks::is_without_leader(&status) => {
-                    let lines = local_tasks::logs(&mut client, &request).await.with_context(what)?;
-                    lines.ok_or_else(|| failure_from_status(&status)).with_context(what)?
+                    let lines = local_tasks::logs(&mut client, &request).await.with_context(error_context)?;
+                    lines.ok_or_else(|| failure_from_status(&status)).with_context(error_context)?
                 }
-                Err(status) => return Err(failure_from_status(&status)).with_context(what),
+                Err(status) => return Err(failure_from_status(&status)).with_context(error_context),
             };
             let checked = move |line: Result<pb::LogLine, tonic::Status>| {
-                line.map_err(|status| failure_from_status(&status)).with_context(what)
+                line.map_err(|status| failure_from_status(&status)).with_context(error_context)
             };
             streams.push(stream.map(checked));
         }
@@ -198,17 +198,17 @@ impl LineAssembler {
 
     /// Adds a line or a part of one. Returns the whole line once it is complete.
     fn join(&mut self, next: pb::LogLine) -> Option<pb::LogLine> {
-        let of = (next.task_id.clone(), next.stderr);
-        if !next.partial && !self.partial_lines.contains_key(&of) {
+        let stream_key = (next.task_id.clone(), next.stderr);
+        if !next.partial && !self.partial_lines.contains_key(&stream_key) {
             return Some(next);
         }
         let (partial, text) = (next.partial, next.line.clone());
-        let (_, whole) = self.partial_lines.entry(of.clone()).or_insert_with(|| (next, Vec::new()));
-        whole.extend_from_slice(&text);
-        if partial && whole.len() < Self::LINE_MAX {
+        let (_, buffer) = self.partial_lines.entry(stream_key.clone()).or_insert_with(|| (next, Vec::new()));
+        buffer.extend_from_slice(&text);
+        if partial && buffer.len() < Self::LINE_MAX {
             return None;
         }
-        self.partial_lines.remove(&of).map(assemble_line)
+        self.partial_lines.remove(&stream_key).map(assemble_line)
     }
 
     /// Lines whose end has not arrived.

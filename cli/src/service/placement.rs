@@ -89,7 +89,8 @@ impl PlacementOptions {
         task.placement.preferences = preferences;
         task.placement.affinities = near.into_iter().chain(far).collect();
         task.placement.tolerations = tolerations;
-        task.resources.generic = generic.into_iter().map(|need| (need.kind, need.count)).collect();
+        task.resources.generic =
+            generic.into_iter().map(|resource| (resource.kind, resource.count)).collect();
         both.apply(task);
     }
 }
@@ -135,8 +136,8 @@ impl PlacementChanges {
     /// Warnings about attempts to remove placement settings that the task does not have.
     pub fn removal_warnings(&self, task: &TaskSpec) -> Vec<String> {
         let placement = &task.placement;
-        let has = |rule: AffinityRule, service: &String| {
-            placement.affinities.iter().any(|own| own.rule == rule && own.service == *service)
+        let has_affinity = |rule: AffinityRule, service: &String| {
+            placement.affinities.iter().any(|affinity| affinity.rule == rule && affinity.service == *service)
         };
         let kinds = &task.resources.generic;
         [
@@ -144,10 +145,10 @@ impl PlacementChanges {
                 placement.preferences.contains(rule)
             }),
             removal_warnings("--affinity-rm", &self.affinity_rm, |service| {
-                has(AffinityRule::Together, service)
+                has_affinity(AffinityRule::Together, service)
             }),
             removal_warnings("--anti-affinity-rm", &self.anti_affinity_rm, |service| {
-                has(AffinityRule::Apart, service)
+                has_affinity(AffinityRule::Apart, service)
             }),
             removal_warnings("--toleration-rm", &self.toleration_rm, |taint| {
                 placement.tolerations.contains(taint)
@@ -169,15 +170,15 @@ impl PlacementChanges {
         });
         let added: Vec<Affinity> = self.affinity_add.into_iter().chain(self.anti_affinity_add).collect();
         placement.affinities.retain(|rule| {
-            let same = |new: &&Affinity| {
+            let is_same_rule = |new: &&Affinity| {
                 (new.rule, &new.service, &new.topology_key) == (rule.rule, &rule.service, &rule.topology_key)
             };
-            !added.iter().any(|new| same(&new))
+            !added.iter().any(|new| is_same_rule(&new))
         });
         placement.affinities.extend(added);
         let generic = &mut task.resources.generic;
         generic.retain(|kind, _| !self.generic_resource_rm.contains(kind));
-        generic.extend(self.generic_resource_add.into_iter().map(|need| (need.kind, need.count)));
+        generic.extend(self.generic_resource_add.into_iter().map(|resource| (resource.kind, resource.count)));
         self.both.apply(task);
     }
 }

@@ -136,8 +136,8 @@ fn pair<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<(String, T), 
     Ok((key.to_owned(), value(rest)?))
 }
 
-fn replace<T, C: FromIterator<T>>(list: &mut C, given: Vec<Clearable<T>>) {
-    if !given.is_empty() {
-        *list = given.into_iter().filter_map(|it| it.0).collect();
+fn replace<T, C: FromIterator<T>>(list: &mut C, values: Vec<Clearable<T>>) {
+    if !values.is_empty() {
+        *list = values.into_iter().filter_map(|it| it.0).collect();
     }
 }

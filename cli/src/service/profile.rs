@@ -253,16 +253,16 @@ impl ListChanges {
         let RuntimeOptions { groups, hosts, dns, sysctls, ulimits, devices, .. } = profile;
         [
             removal_warnings("--group-rm", &self.group_rm, |group| groups.contains(group)),
-            removal_warnings("--host-rm", &self.host_rm, |named| {
-                hosts.iter().any(|line| matches_host_entry(line, named))
+            removal_warnings("--host-rm", &self.host_rm, |value| {
+                hosts.iter().any(|line| matches_host_entry(line, value))
             }),
             removal_warnings("--dns-rm", &self.dns_rm, |server| dns.servers.contains(server)),
             removal_warnings("--dns-search-rm", &self.dns_search_rm, |domain| dns.search.contains(domain)),
             removal_warnings("--dns-option-rm", &self.dns_option_rm, |option| dns.options.contains(option)),
             removal_warnings("--sysctl-rm", &self.sysctl_rm, |name| sysctls.contains_key(name)),
             removal_warnings("--ulimit-rm", &self.ulimit_rm, |name| ulimits.contains_key(name)),
-            removal_warnings("--device-rm", &self.device_rm, |named| {
-                devices.iter().any(|has| has.source == *named)
+            removal_warnings("--device-rm", &self.device_rm, |value| {
+                devices.iter().any(|device| device.source == *value)
             }),
         ]
         .concat()
@@ -270,7 +270,7 @@ impl ListChanges {
 
     pub fn apply(self, profile: &mut RuntimeOptions) {
         update_list(&mut profile.groups, &self.group_rm, self.group_add);
-        profile.hosts.retain(|line| !self.host_rm.iter().any(|named| matches_host_entry(line, named)));
+        profile.hosts.retain(|line| !self.host_rm.iter().any(|value| matches_host_entry(line, value)));
         update_list(&mut profile.hosts, &[], self.host_add);
         let dns = &mut profile.dns;
         update_list(&mut dns.servers, &self.dns_rm, self.dns_add);
@@ -282,26 +282,28 @@ impl ListChanges {
         profile.ulimits.extend(self.ulimit_add);
         profile.devices.retain(|device| !self.device_rm.contains(&device.source));
         for device in self.device_add {
-            let same = |other: &Device| match device.is_cdi() {
+            let is_same_device = |other: &Device| match device.is_cdi() {
                 true => other.source == device.source,
                 false => other.target == device.target,
             };
-            profile.devices.retain(|other| !same(other));
+            profile.devices.retain(|other| !is_same_device(other));
             profile.devices.push(device);
         }
     }
 }
 
-/// Whether `named` matches this `/etc/hosts` entry, in full or by hostname.
-fn matches_host_entry(line: &(String, IpAddr), named: &str) -> bool {
-    named == line.0 || short::parse_extra_host(named).as_ref() == Ok(line)
+/// Whether `value` matches this `/etc/hosts` entry, in full or by hostname.
+fn matches_host_entry(line: &(String, IpAddr), value: &str) -> bool {
+    value == line.0 || short::parse_extra_host(value).as_ref() == Ok(line)
 }
 
 /// Writes a container's non-default settings for `--pretty`.
 pub fn write_pretty(out: &mut String, container: &ContainerSpec) -> std::fmt::Result {
     let profile = &container.options;
-    for (name, is) in [("Init", container.init), ("TTY", container.tty), ("Open Stdin", profile.stdin)] {
-        if is {
+    for (name, is_enabled) in
+        [("Init", container.init), ("TTY", container.tty), ("Open Stdin", profile.stdin)]
+    {
+        if is_enabled {
             writeln!(out, " {name}:\t\ttrue")?;
         }
     }

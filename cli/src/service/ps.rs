@@ -111,8 +111,8 @@ pub async fn print(
     };
     let now_ms = cx.cluster_now_ms().await;
     cx.print(&render(tasks, &node_info, used.as_ref(), now_ms, &options)?)?;
-    for held in response.held.iter().filter(|_| !options.list.quiet) {
-        writeln!(cx.err, "{held}")?;
+    for blocked in response.held.iter().filter(|_| !options.list.quiet) {
+        writeln!(cx.err, "{blocked}")?;
     }
     Ok(())
 }
@@ -160,12 +160,12 @@ async fn fetch_task_usage(client: &mut Client, tasks: &[Task]) -> UsageByTask {
 
 fn with_usage(row: Struct, task: &Task, used: Option<&pb::Used>) -> Struct {
     let reserved = task.spec.total_reservations();
-    let of = |text: fn(&pb::Used) -> String| used.map_or("--".to_owned(), text);
+    let format_usage = |text: fn(&pb::Used) -> String| used.map_or("--".to_owned(), text);
     row.with("ReservedCPUs", units::format_cpus(reserved.nano_cpus))
-        .with("UsedCPUs", of(|used| usage::format_rounded_cpus(used.nano_cpus)))
+        .with("UsedCPUs", format_usage(|used| usage::format_rounded_cpus(used.nano_cpus)))
         .with("ReservedMemory", units::format_memory(reserved.memory_bytes))
-        .with("UsedMemory", of(|used| units::format_memory(used.memory_bytes)))
-        .with("PIDs", of(|used| used.pids.to_string()))
+        .with("UsedMemory", format_usage(|used| units::format_memory(used.memory_bytes)))
+        .with("PIDs", format_usage(|used| used.pids.to_string()))
 }
 
 fn render(
@@ -183,8 +183,8 @@ fn render(
     tasks.retain(|task| {
         filter::matches_any(filters, "id", |id| task.id.to_string().starts_with(id))
             && filter::matches_any(filters, "name", |name| task.name().starts_with(name))
-            && filter::matches_any(filters, "node", |named| {
-                node(task) == named || task.node.is_some_and(|id| id.to_string().starts_with(named))
+            && filter::matches_any(filters, "node", |value| {
+                node(task) == value || task.node.is_some_and(|id| id.to_string().starts_with(value))
             })
             && filter::matches_any(filters, "desired-state", |state| {
                 desired_state(task).eq_ignore_ascii_case(state)

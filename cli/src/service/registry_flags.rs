@@ -38,8 +38,8 @@ pub async fn share_logins<'a>(
     let containers = services.into_iter().flat_map(|spec| &spec.task.containers);
     let images = containers.map(|container| container.image.clone()).collect();
     if let Err(status) = client.local.share_logins(pb::ShareLoginsRequest { images }).await {
-        let why = failure_from_status(&status);
-        cx.print_warnings(&[format!("cannot store the registry credentials in the cluster: {why}")])?;
+        let failure = failure_from_status(&status);
+        cx.print_warnings(&[format!("cannot store the registry credentials in the cluster: {failure}")])?;
     }
     Ok(())
 }

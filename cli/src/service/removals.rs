@@ -4,7 +4,11 @@
 use std::fmt::Display;
 
 /// Warnings about the values of an option that match nothing.
-pub fn removal_warnings<T: Display>(option: &str, named: &[T], is_there: impl Fn(&T) -> bool) -> Vec<String> {
-    let absent = named.iter().filter(|named| !is_there(named));
-    absent.map(|named| format!("{option} {named} has no effect: not set on the service")).collect()
+pub fn removal_warnings<T: Display>(
+    option: &str,
+    requested: &[T],
+    is_there: impl Fn(&T) -> bool,
+) -> Vec<String> {
+    let absent = requested.iter().filter(|requested| !is_there(requested));
+    absent.map(|requested| format!("{option} {requested} has no effect: not set on the service")).collect()
 }

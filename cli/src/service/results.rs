@@ -71,7 +71,7 @@ fn is_changed(object: &Object) -> bool {
 
 /// Formats the result line for one object.
 pub fn line(object: &Object) -> String {
-    let done = match object.done() {
+    let outcome = match object.done() {
         Done::Created => "created",
         Done::Updated => "updated",
         Done::Unchanged => "unchanged",
@@ -79,7 +79,7 @@ pub fn line(object: &Object) -> String {
         Done::Leaving => "will be removed after its last task stops",
         Done::Unspecified => "changed",
     };
-    format!("{} {} {done}", object.kind, object.name)
+    format!("{} {} {outcome}", object.kind, object.name)
 }
 
 fn wait_target(object: &Object) -> WaitTarget {

@@ -143,8 +143,11 @@ pub async fn roll_back(
         abandon_data,
     };
     if dry.is_enabled() {
-        let what = || format!("cannot roll back `{name}`");
-        return dry.print_plan(cx, &mut client, What::RollbackService(request)).await.with_context(what);
+        let error_context = || format!("cannot roll back `{name}`");
+        return dry
+            .print_plan(cx, &mut client, What::RollbackService(request))
+            .await
+            .with_context(error_context);
     }
     let response = client.control.rollback_service(request).await.into_message();
     let response = response.with_context(|| format!("cannot roll back `{name}`"))?;
@@ -170,10 +173,10 @@ impl Resume {
 }
 
 async fn set_paused(cx: &mut Context, name: &str, pause: bool) -> Result<pb::UpdateServiceResponse> {
-    let what = if pause { "pause" } else { "resume" };
+    let verb = if pause { "pause" } else { "resume" };
     let request = pb::PauseUpdateRequest { service: name.to_owned(), pause };
     let response = cx.client().await?.control.pause_update(request).await.into_message();
-    let response = response.with_context(|| format!("cannot {what} the update of `{name}`"))?;
+    let response = response.with_context(|| format!("cannot {verb} the update of `{name}`"))?;
     writeln!(cx.out, "{name}")?;
     cx.out.flush()?;
     Ok(response)

@@ -50,12 +50,12 @@ impl Scale {
         let mut client = cx.client().await?;
         let mut scaled = Vec::new();
         let changed = cx.run_for_each(&self.targets, async |cx, ScaleTarget { service: name, replicas }| {
-            let what = || format!("cannot scale `{name}`");
-            let service = find(&mut client, name).await.with_context(what)?;
+            let error_context = || format!("cannot scale `{name}`");
+            let service = find(&mut client, name).await.with_context(error_context)?;
             let mut spec = service.spec.clone();
             if !spec.mode.resize(*replicas) {
-                let why = format!("a {} service runs one task on each eligible node", spec.mode.name());
-                let rejected = Failure::general(format!("cannot scale `{name}`: {why}"));
+                let reason = format!("a {} service runs one task on each eligible node", spec.mode.name());
+                let rejected = Failure::general(format!("cannot scale `{name}`: {reason}"));
                 return Err(rejected.with_help("choose its nodes with --constraint-add").into());
             }
             if self.fresh {
@@ -64,14 +64,14 @@ impl Scale {
             if self.dry.is_enabled() {
                 super::autoscale::check_dry_run(&service, Some(*replicas))?;
                 let request = build_request(&service, &spec);
-                let rehearsed = self.dry.print_plan(cx, &mut client, What::UpdateService(request)).await;
-                return rehearsed.with_context(what);
+                let result = self.dry.print_plan(cx, &mut client, What::UpdateService(request)).await;
+                return result.with_context(error_context);
             }
             let updated = match service.autoscale {
                 Some(_) => super::autoscale::scale(&mut client, &service, *replicas).await,
                 None => send(&mut client, &service, &spec).await,
             };
-            let updated = updated.with_context(what)?;
+            let updated = updated.with_context(error_context)?;
             cx.print_warnings(&updated.warnings)?;
             writeln!(cx.out, "{name} scaled to {replicas}")?;
             scaled.push((name.clone(), updated));

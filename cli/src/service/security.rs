@@ -65,7 +65,7 @@ fn read(path: &str) -> Result<Seccomp, String> {
     File::open(path)
         .and_then(|file| file.take(FILE_MAX).read_to_string(&mut text))
         .map_err(|error| format!("cannot read {path}: {error}"))?;
-    check_seccomp(&text).map_err(|why| format!("{path} is not a valid seccomp profile: {why}"))?;
+    check_seccomp(&text).map_err(|reason| format!("{path} is not a valid seccomp profile: {reason}"))?;
     let json: serde_json::Value =
         serde_json::from_str(&text).map_err(|error| format!("{path} is not valid JSON: {error}"))?;
     let text = json.to_string();

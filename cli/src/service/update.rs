@@ -130,21 +130,25 @@ impl Update {
         if rollback {
             return super::revisions::roll_back(cx, &name, None, abandon_data, &dry, &wait).await;
         }
-        let what = || format!("cannot update `{name}`");
+        let error_context = || format!("cannot update `{name}`");
         let mut client = cx.client().await?;
-        let service = find(&mut client, &name).await.with_context(what)?;
+        let service = find(&mut client, &name).await.with_context(error_context)?;
         let mut spec = service.spec.clone();
         let replicas = changes.common.replicas;
-        changes.update_spec(cx, &mut client, &mut spec).await.with_context(what)?;
+        changes.update_spec(cx, &mut client, &mut spec).await.with_context(error_context)?;
         canary.apply(&service, &mut spec);
         Arc::make_mut(&mut spec.task).force += u64::from(force);
         let request = pb::UpdateServiceRequest { abandon_data, ..build_request(&service, &spec) };
         if dry.is_enabled() {
             super::autoscale::check_dry_run(&service, replicas)?;
-            return dry.print_plan(cx, &mut client, What::UpdateService(request)).await.with_context(what);
+            return dry
+                .print_plan(cx, &mut client, What::UpdateService(request))
+                .await
+                .with_context(error_context);
         }
         registry.store_credentials(cx, &mut client, &spec).await?;
-        let mut updated = client.control.update_service(request).await.into_message().with_context(what)?;
+        let mut updated =
+            client.control.update_service(request).await.into_message().with_context(error_context)?;
         if let Some(replicas) = replicas.filter(|it| service.ignores_replicas(*it)) {
             let scaled = super::autoscale::scale(&mut client, &service, replicas).await;
             let scaled = scaled.with_context(|| format!("`{name}` is updated, but cannot be scaled"))?;
@@ -216,11 +220,11 @@ impl SpecChanges {
         self.http.apply(spec);
 
         let ports = &mut spec.endpoint.ports;
-        for named in &self.publish_rm {
+        for selector in &self.publish_rm {
             let before = ports.len();
-            ports.retain(|port| !named.matches_port(port));
+            ports.retain(|port| !selector.matches_port(port));
             if ports.len() == before {
-                let failure = Failure::general(format!("--publish-rm: port {named} is not published"));
+                let failure = Failure::general(format!("--publish-rm: port {selector} is not published"));
                 return Err(failure.with_help("specify the container port: 80 if 8080:80 is published"));
             }
         }
@@ -233,12 +237,14 @@ impl SpecChanges {
 
         let allow = &mut spec.endpoint.allow;
         let mut removed = self.allow_from_rm;
-        for named in &mut removed {
-            if !named.from.contains('/') {
-                named.from = sibling(&spec.name, &named.from);
+        for selector in &mut removed {
+            if !selector.from.contains('/') {
+                selector.from = sibling(&spec.name, &selector.from);
             }
-            if !allow.contains(named) {
-                return Err(Failure::general(format!("--allow-from-rm: {named} is not in the allow list")));
+            if !allow.contains(selector) {
+                return Err(Failure::general(format!(
+                    "--allow-from-rm: {selector} is not in the allow list"
+                )));
             }
         }
         update_list(allow, &removed, self.allow_from_add);

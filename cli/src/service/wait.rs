@@ -110,8 +110,8 @@ pub async fn wait_for_removal(
 
 /// Prints the outcome of a change, and how long it took.
 fn print_outcome(cx: &mut Context, name: &str, detail: &str, started: Instant) -> Result<()> {
-    let took = format_duration(round_to_tenths(started.elapsed()));
-    let line = cx.colorize(Color::Green, name, &format!("{name}: {detail} ({took})"));
+    let elapsed = format_duration(round_to_tenths(started.elapsed()));
+    let line = cx.colorize(Color::Green, name, &format!("{name}: {detail} ({elapsed})"));
     writeln!(cx.err, "{line}")?;
     Ok(())
 }
@@ -165,8 +165,13 @@ fn follow_up_hint(name: &str, removal: bool) -> String {
     }
 }
 
-/// A summary line with the number of tasks in the `wanted` state, followed by a line for each task.
-fn progress_lines(name: &str, progress: &pb::ServiceProgress, removal: bool, wanted: &str) -> Vec<String> {
+/// A summary line with the number of tasks in the `state_label` state, followed by a line for each task.
+fn progress_lines(
+    name: &str,
+    progress: &pb::ServiceProgress,
+    removal: bool,
+    state_label: &str,
+) -> Vec<String> {
     let mut head = match removal {
         true => format!("{name}: {} still to stop", format_task_count(progress.tasks.len())),
         false if progress.job => {
@@ -179,7 +184,7 @@ fn progress_lines(name: &str, progress: &pb::ServiceProgress, removal: bool, wan
         false if progress.has_canary => format!("{name}: {}", progress.message),
         false if progress.superseded => format!("{name}: superseded"),
         false => format!(
-            "{name}: {} of {} {wanted}",
+            "{name}: {} of {} {state_label}",
             progress.running,
             format_task_count(progress.desired as usize)
         ),
@@ -198,8 +203,8 @@ fn progress_lines(name: &str, progress: &pb::ServiceProgress, removal: bool, wan
     let mut lines = vec![head];
     let tasks = progress.tasks.iter().take(TASKS_SHOWN_MAX);
     lines.extend(tasks.map(|task| format!("  {}", task_line(task))));
-    if let Some(more) = progress.tasks.len().checked_sub(TASKS_SHOWN_MAX).filter(|more| *more > 0) {
-        lines.push(format!("  and {more} more"));
+    if let Some(omitted) = progress.tasks.len().checked_sub(TASKS_SHOWN_MAX).filter(|omitted| *omitted > 0) {
+        lines.push(format!("  and {omitted} more"));
     }
     lines
 }
@@ -237,14 +242,14 @@ fn final_outcome(
     progress: &pb::ServiceProgress,
     removal: bool,
 ) -> Option<Result<String, Failure>> {
-    let end = |exit, what: &str| {
+    let end = |exit, summary: &str| {
         let failing = match progress.failing_task.as_str() {
             "" => String::new(),
             task => format!(" (task {task})"),
         };
         let detail =
             if progress.message.is_empty() { String::new() } else { format!(": {}", progress.message) };
-        let failure = Failure::new(exit, format!("`{name}` {what}{failing}{detail}"));
+        let failure = Failure::new(exit, format!("`{name}` {summary}{failing}{detail}"));
         let help = format!("see `rswarm service ps --no-trunc {name}` and `rswarm service logs {name}`");
         Some(Err(failure.with_help(help)))
     };
@@ -279,8 +284,8 @@ fn final_outcome(
         })),
         State::Removed => end(ExitStatus::Failed, "was removed while waiting"),
         State::Failed if progress.superseded => {
-            let what = format!("the update of `{name}` was superseded by {}", progress.message);
-            Some(Err(Failure::new(ExitStatus::Superseded, what)
+            let summary = format!("the update of `{name}` was superseded by {}", progress.message);
+            Some(Err(Failure::new(ExitStatus::Superseded, summary)
                 .with_help(format!("see `rswarm service history {name}`"))))
         }
         State::Failed if progress.job => end(ExitStatus::NotConverged, "failed to complete"),
@@ -303,17 +308,18 @@ fn timeout_failure(name: &str, last: &pb::ServiceProgress, after: Duration, remo
     let waiting = blocked().find(|task| state_reason(task).is_some());
     let failing = format!("; task {}: {}", last.failing_task, last.message);
     let failing = Some(failing).filter(|_| !last.failing_task.is_empty() && !last.message.is_empty());
-    let why = waiting.map(|task| format!("; task {} is {}: {}", task.name, task.observed, task.message));
-    let why =
-        why.or(failing).or(blocked().next().map(|task| format!("; task {} is {}", task.name, task.observed)));
-    let why = why.or(blocked_reason(last).map(|detail| format!("; it {detail}")));
-    let why = why.or(last.has_canary.then(|| format!("; {}", last.message)));
-    let what = match removal {
+    let reason = waiting.map(|task| format!("; task {} is {}: {}", task.name, task.observed, task.message));
+    let reason = reason
+        .or(failing)
+        .or(blocked().next().map(|task| format!("; task {} is {}", task.name, task.observed)));
+    let reason = reason.or(blocked_reason(last).map(|detail| format!("; it {detail}")));
+    let reason = reason.or(last.has_canary.then(|| format!("; {}", last.message)));
+    let summary = match removal {
         true => "still has tasks",
         false if last.job => "has not completed",
         false => "has not converged",
     };
-    let text = format!("`{name}` {what} after {}{}", format_duration(after), why.unwrap_or_default());
+    let text = format!("`{name}` {summary} after {}{}", format_duration(after), reason.unwrap_or_default());
     Failure::new(ExitStatus::TimedOut, text).with_help(follow_up_hint(name, removal))
 }
 

@@ -12,8 +12,11 @@ pub(super) async fn templates(client: &mut Client, set: &pb::SetSummary) -> Resu
     if set.cron_jobs.is_empty() {
         return Ok(Vec::new());
     }
-    let all = client.cron_jobs().await?.into_iter();
-    Ok(all.filter(|it| set.cron_jobs.iter().any(|own| own.name == it.name)).map(|it| it.job).collect())
+    let cron_jobs = client.cron_jobs().await?.into_iter();
+    Ok(cron_jobs
+        .filter(|it| set.cron_jobs.iter().any(|declared| declared.name == it.name))
+        .map(|it| it.job)
+        .collect())
 }
 
 /// The specs of the stack's services, and the templates of its cron jobs.

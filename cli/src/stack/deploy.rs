@@ -109,9 +109,10 @@ pub(super) async fn deploy_or_prepare(
     policy: BuildPolicy,
     options: &DeployOptions,
 ) -> Result<Option<pb::DeclaredSet>> {
-    let what = || format!("cannot deploy `{name}`");
+    let error_context = || format!("cannot deploy `{name}`");
     let first = source.read(name)?;
-    let mut deployed = find_deployed(cx, &mut source, name, &first, &mode).await.with_context(what)?;
+    let mut deployed =
+        find_deployed(cx, &mut source, name, &first, &mode).await.with_context(error_context)?;
     if options.is_sync {
         source.inherit_file_metadata(name, &deployed.content_files());
     }
@@ -130,17 +131,17 @@ pub(super) async fn deploy_or_prepare(
         ProjectBuilds::new(cx, &source, &selected, if options.build { BuildPolicy::All } else { policy })?;
     let mut client = cx.client().await?;
     let resolves_images = matches!(options.resolve_image, Some(ResolveImage::Always));
-    let notes = builds.reuse(&mut client, name, resolves_images).await.with_context(what)?;
+    let notes = builds.reuse(&mut client, name, resolves_images).await.with_context(error_context)?;
     options.wait.print_notes(cx, &notes)?;
     if !builds.is_empty() && options.dry.is_enabled() {
         cx.print_warnings(&builds.preview(&mut client, name, options.dry.writes_plan_file()).await?)?;
     } else if !builds.is_empty() {
-        validate(name, declared).with_context(what)?;
-        check_external(&mut client, &selected.external).await.with_context(what)?;
+        validate(name, declared).with_context(error_context)?;
+        check_external(&mut client, &selected.external).await.with_context(error_context)?;
         let progress = if options.wait.is_quiet() { Progress::Quiet } else { Progress::Auto };
         builds.build(&mut client, &source, progress).await?;
         // Containers may have written to their volumes during a long build.
-        deployed = find_deployed(cx, &mut source, name, &first, &mode).await.with_context(what)?;
+        deployed = find_deployed(cx, &mut source, name, &first, &mode).await.with_context(error_context)?;
         declared = source.read(name)?;
         if !declared.is_valid() {
             source.print_diagnostics(cx, &declared.diagnostics)?;
@@ -152,7 +153,7 @@ pub(super) async fn deploy_or_prepare(
     builds.pin(&mut declared);
     let mut uploader =
         Uploader { cx, client: &mut client, deployed, on_conflict: options.on_conflict, bytes: 0 };
-    uploader.upload_all(source.base_directory(), &mut declared).await.with_context(what)?;
+    uploader.upload_all(source.base_directory(), &mut declared).await.with_context(error_context)?;
     // Volumes for relative paths depend on all services, so unselected services are dropped only now.
     let mut declared = select(declared, &mode);
     if options.with_registry_auth && !options.dry.is_enabled() {
@@ -175,7 +176,7 @@ pub(super) async fn deploy_or_prepare(
     let declared_set = pb::DeclaredSet {
         abandon_data: options.abandon_data,
         source: stored.into(),
-        ..declared_set.with_context(what)?
+        ..declared_set.with_context(error_context)?
     };
     if options.is_sync {
         return Ok(Some(declared_set));
@@ -186,9 +187,10 @@ pub(super) async fn deploy_or_prepare(
                 .dry
                 .print_plan(cx, &mut client, What::ApplySet(declared_set))
                 .await
-                .with_context(what);
+                .with_context(error_context);
         }
-        let response = client.control.apply_set(declared_set).await.into_message().with_context(what)?;
+        let response =
+            client.control.apply_set(declared_set).await.into_message().with_context(error_context)?;
         finish(cx, &mut client, response, &options.wait).await
     };
     match submit.await {

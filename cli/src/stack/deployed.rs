@@ -48,26 +48,28 @@ impl DeployedState {
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
                 return Ok(deployed);
             }
-            listed => listed.into_message()?.volumes,
+            entry => entry.into_message()?.volumes,
         };
         deployed.existing_objects.supports_uploads = true;
-        for listed in volumes {
-            let current = listed.copies.iter().filter(|it| !it.stale).filter_map(|it| it.copy.as_ref());
+        for entry in volumes {
+            let current = entry.copies.iter().filter(|it| !it.stale).filter_map(|it| it.copy.as_ref());
             let imported_at = current.map(|copy| copy.imported_at_ms).max().filter(|at| *at != 0);
-            if !listed.copies.is_empty() || listed.volume.is_some_and(|volume| volume.generation != 0) {
-                deployed.existing_objects.volumes.insert(listed.name.clone(), imported_at.is_some());
+            if !entry.copies.is_empty() || entry.volume.is_some_and(|volume| volume.generation != 0) {
+                deployed.existing_objects.volumes.insert(entry.name.clone(), imported_at.is_some());
             }
-            deployed.import_times.extend(imported_at.map(|at| (listed.name, at)));
+            deployed.import_times.extend(imported_at.map(|at| (entry.name, at)));
         }
         let sets = client.control.list_sets(pb::ListSetsRequest::default()).await.into_message()?.sets;
         if let Some(set) = sets.into_iter().find(|set| set.owner == stack) {
             deployed.services = super::cron_jobs::all_specs(client, &set).await?;
         }
-        let mut all: Vec<_> =
+        let mut all_uploads: Vec<_> =
             deployed.services.iter().flat_map(|service| uploads::spec_uploads(&service.task)).collect();
-        all.sort_by_key(|(_, upload)| upload.sequence);
-        deployed.uploads =
-            all.into_iter().map(|(volume, it)| ((volume.to_owned(), it.path.clone()), it.clone())).collect();
+        all_uploads.sort_by_key(|(_, upload)| upload.sequence);
+        deployed.uploads = all_uploads
+            .into_iter()
+            .map(|(volume, it)| ((volume.to_owned(), it.path.clone()), it.clone()))
+            .collect();
         for mounted in declared.paths.values().filter(|it| it.volume.is_none()) {
             if deployed.has_writes(client, &mounted.name, declared).await {
                 deployed.existing_objects.written_volumes.insert(mounted.name.clone());
@@ -116,18 +118,18 @@ impl DeployedState {
         });
         let unmounted: Vec<&str> = unmounted.map(String::as_str).collect();
         for (path, mounted) in &new {
-            for (former, rest) in self.volumes_replaced_by(&mounted.name, declared) {
-                let files = list_written_files(client, former, "").await?;
-                if files.count > 0 || self.import_times.contains_key(former) {
-                    return Err(replaced_volume_failure(path, mounted, (former, rest), &files).into());
+            for (old_volume, subpath) in self.volumes_replaced_by(&mounted.name, declared) {
+                let files = list_written_files(client, old_volume, "").await?;
+                if files.count > 0 || self.import_times.contains_key(old_volume) {
+                    return Err(replaced_volume_failure(path, mounted, (old_volume, subpath), &files).into());
                 }
             }
             let surrounding =
                 mounted.ancestor_volumes.iter().map(|(outer, inside)| (outer.as_str(), inside.as_str()));
-            for (former, inside) in surrounding {
-                let files = list_written_files(client, former, inside).await?;
+            for (old_volume, inside) in surrounding {
+                let files = list_written_files(client, old_volume, inside).await?;
                 if files.count > 0 {
-                    return Err(hidden_files_failure(path, mounted, (former, inside), &files).into());
+                    return Err(hidden_files_failure(path, mounted, (old_volume, inside), &files).into());
                 }
             }
         }
@@ -178,11 +180,11 @@ impl DeployedState {
             if let Some((outer, _)) = declared.paths.iter().rfind(is_around)
                 && list_written_files(client, volume, "").await?.count > 0
             {
-                let why = format!(
+                let message = format!(
                     "{outer} would get the local {path}, without the container's changes in volume {volume}"
                 );
                 let copy = format!("rswarm volume export {volume} | tar -xO > {path}");
-                return Err(Failure::general(why)
+                return Err(Failure::general(message)
                     .with_help(format!("remove the services, run `{copy}`, and deploy again"))
                     .into());
             }
@@ -216,7 +218,7 @@ impl DeployedState {
         declared: &'a Declared,
     ) -> Vec<(&'a str, &'a Path)> {
         let replaced = self.mounts().filter_map(|(service, mount)| {
-            let former = mount_source(mount).filter(|former| Upload::is_volume(former))?;
+            let old_volume = mount_source(mount).filter(|old_volume| Upload::is_volume(old_volume))?;
             // A pruned service may reappear under another name.
             let is_successor = |name: &String| {
                 name == service || self.prunes_services && !declared.services.contains_key(service)
@@ -224,14 +226,14 @@ impl DeployedState {
             let successors = declared.services.iter().filter(|(name, _)| is_successor(name));
             let mounts: Vec<&Mount> =
                 successors.flat_map(|(_, successor)| successor.spec.task.mounts()).collect();
-            let is_kept = mounts.iter().any(|it| mount_source(it) == Some(former));
-            let around = |it: &Mount| {
+            let is_kept = mounts.iter().any(|it| mount_source(it) == Some(old_volume));
+            let subpath_in = |it: &Mount| {
                 Path::new(mount.target())
                     .strip_prefix(it.target())
                     .ok()
                     .filter(|_| mount_source(it) == Some(volume))
             };
-            Some((former, mounts.into_iter().find_map(around).filter(|_| !is_kept)?))
+            Some((old_volume, mounts.into_iter().find_map(subpath_in).filter(|_| !is_kept)?))
         });
         replaced.collect()
     }
@@ -243,21 +245,21 @@ impl DeployedState {
 
 /// Checks that no written path is mounted under two names, which would give it two volumes. Returns warnings.
 pub(super) fn check_aliases(directory: &Path, declared: &Declared) -> Result<Vec<String>> {
-    let real = declared
+    let resolved_paths = declared
         .paths
         .iter()
         .filter_map(|(path, it)| Some((path, it, directory.join(path).canonicalize().ok()?)));
-    let (real, mut warnings) = (real.collect::<Vec<_>>(), Vec::new());
-    for (path, _, resolved) in real.iter().filter(|(_, mounted, _)| mounted.volume.is_some()) {
-        for (other, mounted, around) in real.iter().filter(|(other, ..)| other != path) {
-            let Ok(rest) = resolved.strip_prefix(around) else { continue };
-            if rest.as_os_str().is_empty() {
-                let why = format!("{path} and {other} are the same path, but would get separate copies");
-                return Err(Failure::general(why)
+    let (resolved_paths, mut warnings) = (resolved_paths.collect::<Vec<_>>(), Vec::new());
+    for (path, _, resolved) in resolved_paths.iter().filter(|(_, mounted, _)| mounted.volume.is_some()) {
+        for (other, mounted, ancestor) in resolved_paths.iter().filter(|(other, ..)| other != path) {
+            let Ok(subpath) = resolved.strip_prefix(ancestor) else { continue };
+            if subpath.as_os_str().is_empty() {
+                let message = format!("{path} and {other} are the same path, but would get separate copies");
+                return Err(Failure::general(message)
                     .with_help("use the same spelling of the path in all mounts")
                     .into());
             }
-            if !mounted.mount_points.contains_key(rest.to_str().unwrap_or_default()) {
+            if !mounted.mount_points.contains_key(subpath.to_str().unwrap_or_default()) {
                 warnings.push(format!(
                     "{path} is inside {other}, but containers that mount {other} do not see writes to it"
                 ));
@@ -296,29 +298,29 @@ fn hidden_files_failure(
 fn replaced_volume_failure(
     path: &str,
     mounted: &MountedPath,
-    (former, rest): (&str, &Path),
+    (old_volume, subpath): (&str, &Path),
     files: &PathSample,
 ) -> Failure {
-    let (export, local) = (format!("rswarm volume export {former}"), Path::new(path).join(rest));
-    let copy = match (former.contains("_file."), rest.as_os_str().is_empty()) {
+    let (export, local) = (format!("rswarm volume export {old_volume}"), Path::new(path).join(subpath));
+    let copy = match (old_volume.contains("_file."), subpath.as_os_str().is_empty()) {
         (false, true) => format!("{export} | rswarm volume import {} -", mounted.name),
         (false, false) => format!("mkdir -p {0} && {export} | tar -xC {0}", local.display()),
         (true, true) => format!("{export} | tar -xO > {path}"),
         (true, false) => format!("{export} | tar -xO > {}", local.display()),
     };
-    missing_files_failure(path, mounted, (former, files), &format!("stop the services, and run `{copy}`"))
+    missing_files_failure(path, mounted, (old_volume, files), &format!("stop the services, and run `{copy}`"))
 }
 
 fn missing_files_failure(
     path: &str,
     mounted: &MountedPath,
-    (former, files): (&str, &PathSample),
+    (old_volume, files): (&str, &PathSample),
     copy: &str,
 ) -> Failure {
     let (volume, files) =
         (&mounted.name, if files.count == 0 { String::new() } else { format!(": {files}") });
     Failure::general(format!(
-        "{path} would become the new volume {volume}, without the files in volume {former}{files}"
+        "{path} would become the new volume {volume}, without the files in volume {old_volume}{files}"
     ))
     .with_help(format!("{copy}. To start from the local files instead, run `rswarm volume create {volume}`"))
 }

@@ -48,8 +48,8 @@ pub(super) fn find_stacks(
     // Otherwise these would count as deleted.
     for directory in &layout.deployed {
         if stacks.iter().all(|it| it.directory != *directory) && is_unsearched(root, directory, layout) {
-            let why = "it has become a link or a submodule, which is not searched; restore the directory, or delete it";
-            stacks.push(StackSource { directory: directory.clone(), name: Err(why.into()) });
+            let reason = "it has become a link or a submodule, which is not searched; restore the directory, or delete it";
+            stacks.push(StackSource { directory: directory.clone(), name: Err(reason.into()) });
         }
     }
     Ok(stacks.iter().map(|stack| reject_duplicate(stack, &stacks)).collect())
@@ -70,24 +70,24 @@ pub(super) fn open_stack(root: &Path, directory: &str, layout: &Layout) -> Resul
     let path: PathBuf = root.join(directory).components().collect();
     let main_file = find_main_file(&path, layout).with_context(|| format!("`{directory}` has no stack"))?;
     let paths = |names: &[String]| Vec::from_iter(names.iter().map(PathBuf::from));
-    let mut named = paths(&layout.files);
+    let mut explicit_paths = paths(&layout.files);
     // The search of `rswarm up` would skip a dangling link, and continue in the parent directory.
-    if named.is_empty() && (main_file.ends_with(STACK_FILE_NAME) || !main_file.is_file()) {
-        named.push(main_file);
+    if explicit_paths.is_empty() && (main_file.ends_with(STACK_FILE_NAME) || !main_file.is_file()) {
+        explicit_paths.push(main_file);
     }
     let options =
         FileOptions { env_files: paths(&layout.env_files), profiles: layout.profiles.clone(), builtin: None };
-    ProjectSource::in_checkout(&named, &options, root, path)
+    ProjectSource::in_checkout(&explicit_paths, &options, root, path)
 }
 
 /// The directories that have a Compose file, each with that file. Hidden directories and links are not searched.
 fn find_directories(root: &Path, layout: &Layout) -> Result<BTreeSet<(PathBuf, PathBuf)>> {
-    let wanted = if layout.path.is_empty() { "." } else { &layout.path };
-    let start = root.join(wanted.trim_start_matches('/')).canonicalize();
+    let search_path = if layout.path.is_empty() { "." } else { &layout.path };
+    let start = root.join(search_path.trim_start_matches('/')).canonicalize();
     let start = start.and_then(|start| start.read_dir().map(|_| start));
-    let start = start.with_context(|| format!("cannot read the path `{wanted}` in the repository"))?;
-    ensure!(start.starts_with(root), "the path `{wanted}` is outside the repository");
-    let (mut found, mut next) = (BTreeSet::new(), vec![start]);
+    let start = start.with_context(|| format!("cannot read the path `{search_path}` in the repository"))?;
+    ensure!(start.starts_with(root), "the path `{search_path}` is outside the repository");
+    let (mut directories, mut next) = (BTreeSet::new(), vec![start]);
     while let Some(directory) = next.pop() {
         let entries = match directory.read_dir() {
             // A submodule.
@@ -100,18 +100,18 @@ fn find_directories(root: &Path, layout: &Layout) -> Result<BTreeSet<(PathBuf, P
                 next.push(entry.path());
             }
         }
-        found.extend(find_main_file(&directory, layout).map(|file| (directory, file)));
+        directories.extend(find_main_file(&directory, layout).map(|file| (directory, file)));
     }
     let file = layout.files.first().map_or("Compose file", String::as_str);
     ensure!(
-        !found.is_empty(),
-        "the path `{wanted}` in the repository has no {file}; check --path and --file"
+        !directories.is_empty(),
+        "the path `{search_path}` in the repository has no {file}; check --path and --file"
     );
     ensure!(
-        found.len() <= STACKS_MAX,
+        directories.len() <= STACKS_MAX,
         "the repository has more than {STACKS_MAX} stacks; select some with --path"
     );
-    Ok(found)
+    Ok(directories)
 }
 
 fn find_main_file(directory: &Path, layout: &Layout) -> Option<PathBuf> {
@@ -122,9 +122,9 @@ fn find_main_file(directory: &Path, layout: &Layout) -> Option<PathBuf> {
     }
 }
 
-fn reject_duplicate(stack: &StackSource, all: &[StackSource]) -> StackSource {
+fn reject_duplicate(stack: &StackSource, stacks: &[StackSource]) -> StackSource {
     let directory = stack.directory.clone();
-    let other = all.iter().find(|other| other.name == stack.name && other.directory != directory);
+    let other = stacks.iter().find(|other| other.name == stack.name && other.directory != directory);
     let name = match (&stack.name, other) {
         (Ok(name), Some(StackSource { directory: other, .. })) => Err(format!(
             "`{directory}` and `{other}` both define the stack {name}; set `name:` in one of them"

@@ -115,7 +115,7 @@ fn images(owner: &str, release: &pb::Release) -> String {
 impl Rollback {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let Self { stack, to, abandon_data, dry, wait } = self;
-        let what = || format!("cannot roll back `{stack}`");
+        let error_context = || format!("cannot roll back `{stack}`");
         let mut client = cx.client().await?;
         let request = pb::RollbackSetRequest {
             owner: stack.clone(),
@@ -124,9 +124,13 @@ impl Rollback {
             abandon_data,
         };
         if dry.is_enabled() {
-            return dry.print_plan(cx, &mut client, What::RollbackSet(request)).await.with_context(what);
+            return dry
+                .print_plan(cx, &mut client, What::RollbackSet(request))
+                .await
+                .with_context(error_context);
         }
-        let response = client.control.rollback_set(request).await.into_message().with_context(what)?;
+        let response =
+            client.control.rollback_set(request).await.into_message().with_context(error_context)?;
         finish(cx, &mut client, response, &wait).await
     }
 }

@@ -34,9 +34,9 @@ pub fn find_compose_files(variables: &Variables, directory: &Path) -> Result<Vec
             return Ok(std::iter::once(file).chain(first(&OVERRIDE_FILE_NAMES)).collect());
         }
     }
-    let why =
+    let message =
         format!("no {} found in {} or any parent directory", COMPOSE_FILE_NAMES[0], directory.display());
-    Err(Failure::general(why)
+    Err(Failure::general(message)
         .with_help("specify the file with `rswarm up -f FILE` or `rswarm stack deploy -c FILE STACK`"))
 }
 
@@ -59,12 +59,12 @@ pub fn validate_name(name: &str) -> Result<&str, Failure> {
     if !name.is_empty() && normal == name {
         return Ok(name);
     }
-    let why = format!(
+    let message = format!(
         "invalid project name `{}`: it must contain only lowercase letters, digits, `-` and `_`, and start with \
          a letter or digit",
         sanitize_for_display(name)
     );
-    let failure = Failure::usage_error(why);
+    let failure = Failure::usage_error(message);
     Err(if normal.is_empty() { failure } else { failure.with_help(format!("try `{normal}`")) })
 }
 
@@ -82,11 +82,15 @@ pub fn reject_namespace_prefix(name: &str) -> Result<(), Failure> {
         .with_help(format!("use the name `{}` with --namespace {namespace}", sanitize_for_display(local))))
 }
 
-/// The error for a service that is not among a project's `known` services. All names are full cluster names.
-pub fn no_such_service<'a>(project: &str, name: &'a str, known: impl Iterator<Item = &'a String>) -> Failure {
+/// The error for a service that is not among a project's `services` services. All names are full cluster names.
+pub fn no_such_service<'a>(
+    project: &str,
+    name: &'a str,
+    services: impl Iterator<Item = &'a String>,
+) -> Failure {
     let prefix = format!("{project}_");
     let short = |name: &'a str| name.strip_prefix(&prefix).unwrap_or(name);
-    let hint = typo_hint(short(name), known.map(|name| short(name)));
+    let hint = typo_hint(short(name), services.map(|name| short(name)));
     Failure::general(format!(
         "the project `{project}` has no service `{}`{hint}",
         sanitize_for_display(short(name))

@@ -104,7 +104,7 @@ pub(super) async fn check_external(
     external: &BTreeSet<(&'static str, String)>,
 ) -> Result<()> {
     let kinds: BTreeSet<&str> = external.iter().map(|(kind, _)| *kind).collect();
-    let mut known = BTreeSet::from([("network", HOST_NETWORK.to_owned())]);
+    let mut existing = BTreeSet::from([("network", HOST_NETWORK.to_owned())]);
     for kind in kinds {
         let names: Vec<String> = match kind {
             "network" => client.networks(&[]).await?.into_iter().map(|network| network.name).collect(),
@@ -113,9 +113,9 @@ pub(super) async fn check_external(
             "volume" => volumes(client, external).await?,
             _ => Vec::new(),
         };
-        known.extend(names.into_iter().map(|name| (kind, name)));
+        existing.extend(names.into_iter().map(|name| (kind, name)));
     }
-    match missing_external_failure(external, &known) {
+    match missing_external_failure(external, &existing) {
         Some(failure) => Err(failure.with_kind(ErrorKind::MissingExternal).into()),
         None => Ok(()),
     }
@@ -123,22 +123,22 @@ pub(super) async fn check_external(
 
 /// The volumes that have data on a current node, or had data on a node that left the cluster.
 async fn volumes(client: &mut Client, external: &BTreeSet<(&'static str, String)>) -> Result<Vec<String>> {
-    let wanted = external.iter().filter(|(kind, _)| *kind == "volume").map(|(_, name)| name.clone());
+    let required = external.iter().filter(|(kind, _)| *kind == "volume").map(|(_, name)| name.clone());
     let listed = match client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await {
         // The managers' volume list is incomplete until all managers are upgraded.
         Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
-            return Ok(wanted.collect());
+            return Ok(required.collect());
         }
         listed => listed.into_message()?.volumes,
     };
     let has_data =
         |it: &Listed| !it.copies.is_empty() || it.volume.as_ref().is_some_and(|it| it.generation != 0);
-    let known = listed.into_iter().filter(has_data).map(|listed| listed.name);
+    let existing = listed.into_iter().filter(has_data).map(|listed| listed.name);
     // This node may not have reported a volume that was created a moment ago.
     let local = client.local.list_volumes(pb::ListVolumesRequest::default()).await.into_message()?.volumes;
-    Ok(known
+    Ok(existing
         .chain(local.into_iter().map(|it| it.name))
-        .chain(wanted.filter(|name| name.contains("{{")))
+        .chain(required.filter(|name| name.contains("{{")))
         .collect())
 }
 
@@ -149,10 +149,10 @@ async fn list_content_names(client: &mut Client, kind: ContentKind) -> Result<Ve
 /// The error for missing external objects. It includes the commands that create them.
 fn missing_external_failure(
     external: &BTreeSet<(&str, String)>,
-    known: &BTreeSet<(&str, String)>,
+    existing: &BTreeSet<(&str, String)>,
 ) -> Option<Failure> {
     let absent = external
-        .difference(known)
+        .difference(existing)
         .filter(|(kind, _)| ["network", "secret", "config", "volume"].contains(kind));
     let (mut objects, mut commands) = (Vec::new(), Vec::new());
     for (kind, name) in absent {

@@ -37,7 +37,7 @@ impl ScanResult {
         mount_points: &BTreeMap<String, bool>,
         mut report: impl FnMut(usize, usize),
     ) -> Result<Self> {
-        let (mut scanned, mut listed, mut bytes) = (Self::default(), Vec::new(), 0_u64);
+        let (mut scanned, mut listing, mut bytes) = (Self::default(), Vec::new(), 0_u64);
         scanned.manifest.entries.insert(String::new(), VIRTUAL_DIRECTORY);
         let root = match root.canonicalize() {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
@@ -47,13 +47,13 @@ impl ScanResult {
         for entry in root.iter().flat_map(|root| walk_files(root, mount_points)) {
             let (path, name, metadata) = entry?;
             bytes = bytes.saturating_add(if metadata.is_file() { metadata.len() } else { 0 });
-            if bytes > BYTES_MAX || listed.len() > FILES_MAX {
+            if bytes > BYTES_MAX || listing.len() > FILES_MAX {
                 return Err(TooLarge.into());
             }
-            listed.push((path, name, metadata));
+            listing.push((path, name, metadata));
         }
-        for (done, (path, name, metadata)) in listed.iter().enumerate() {
-            report(done, listed.len());
+        for (index, (path, name, metadata)) in listing.iter().enumerate() {
+            report(index, listing.len());
             scanned.add(path, name, metadata).with_context(|| format!("cannot read {}", path.display()))?;
         }
         scanned.manifest.drop_placeholders();
@@ -145,10 +145,10 @@ pub(super) fn is_ignored(project: &Path, path: &str) -> bool {
     let (Ok(project), Some(path)) = (project.canonicalize(), path.strip_prefix("./")) else { return false };
     let (full, mut builder) = (project.join(path), WalkBuilder::new(&project));
     builder.standard_filters(false).parents(true).follow_links(true).add_custom_ignore_filename(IGNORE_FILE);
-    let wanted = full.clone();
+    let target = full.clone();
     builder
         .max_depth(Some(path.split('/').count()))
-        .filter_entry(move |entry| wanted.starts_with(entry.path()));
+        .filter_entry(move |entry| target.starts_with(entry.path()));
     full.exists() && !builder.build().flatten().any(|entry| entry.path() == full)
 }
 

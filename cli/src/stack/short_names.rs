@@ -41,10 +41,10 @@ pub async fn expand_to_task(cx: &mut Context, client: &mut Client, text: &str) -
 pub async fn first_running_task(client: &mut Client, service: &str) -> Result<String> {
     let request = pb::ListTasksRequest { services: vec![service.to_owned()], ..Default::default() };
     // Without a leader, a node can still reach its own tasks by name.
-    let Ok(listed) = client.tasks(request).await else { return Ok(format!("{service}.1")) };
-    let tasks: Vec<Task> = decode_all(listed.tasks)?;
+    let Ok(response) = client.tasks(request).await else { return Ok(format!("{service}.1")) };
+    let tasks: Vec<Task> = decode_all(response.tasks)?;
     let has_container = |task: &&Task| matches!(task.observed, Observed::Starting | Observed::Running);
-    let is_lost = |task: &Task| task.node.is_some_and(|node| listed.lost_nodes.contains(&node.to_string()));
+    let is_lost = |task: &Task| task.node.is_some_and(|node| response.lost_nodes.contains(&node.to_string()));
     let first =
         tasks.iter().filter(has_container).min_by_key(|task| (is_lost(task), !task.is_wanted(), task.slot));
     let failure = || {

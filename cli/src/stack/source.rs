@@ -54,35 +54,43 @@ pub struct ProjectSource {
 }
 
 impl ProjectSource {
-    /// Reads the named Compose files, or the current directory's project if `named` is empty.
-    pub fn open(named: &[PathBuf], options: &FileOptions) -> Result<Self> {
+    /// Reads the named Compose files, or the current directory's project if `explicit_paths` is empty.
+    pub fn open(explicit_paths: &[PathBuf], options: &FileOptions) -> Result<Self> {
         let cwd = std::env::current_dir().context("cannot find the current directory")?;
-        Self::find(named, options, &process_environment(), cwd)
+        Self::find(explicit_paths, options, &process_environment(), cwd)
     }
 
     /// Reads the project in a `directory` of the checkout at `root`, without this process's variables.
     pub(super) fn in_checkout(
-        named: &[PathBuf],
+        explicit_paths: &[PathBuf],
         options: &FileOptions,
         root: &Path,
         directory: PathBuf,
     ) -> Result<Self> {
-        Ok(Self { working_dir: root.to_owned(), ..Self::find(named, options, &Variables::new(), directory)? })
+        Ok(Self {
+            working_dir: root.to_owned(),
+            ..Self::find(explicit_paths, options, &Variables::new(), directory)?
+        })
     }
 
-    fn find(named: &[PathBuf], options: &FileOptions, environment: &Variables, cwd: PathBuf) -> Result<Self> {
-        let paths: Vec<PathBuf> = match named {
+    fn find(
+        explicit_paths: &[PathBuf],
+        options: &FileOptions,
+        environment: &Variables,
+        cwd: PathBuf,
+    ) -> Result<Self> {
+        let paths: Vec<PathBuf> = match explicit_paths {
             [] if options.builtin.is_some() => Vec::new(),
             [] => project::find_compose_files(&load_variables(environment, options, &cwd, &cwd)?.0, &cwd)?,
-            named => named.iter().map(|path| cwd.join(path)).collect(),
+            explicit_paths => explicit_paths.iter().map(|path| cwd.join(path)).collect(),
         };
         let stdin = cwd.join(STDIN_NAME);
         let first = paths.first().filter(|path| **path != stdin).and_then(|path| path.parent());
         let directory = first.unwrap_or(&cwd).to_owned();
         let (variables, notes) = load_variables(environment, options, &directory, &cwd)?;
-        let listed =
+        let env_profiles =
             project::non_empty_variable(&variables, "COMPOSE_PROFILES").unwrap_or_default().split(',');
-        let profiles = listed.filter(|profile| !profile.is_empty()).map(str::to_owned);
+        let profiles = env_profiles.filter(|profile| !profile.is_empty()).map(str::to_owned);
         let profiles = options.profiles.iter().cloned().chain(profiles).collect();
         let mut files = Files { variables, ..Files::default() };
         let builtin = options.builtin;
@@ -95,8 +103,8 @@ impl ProjectSource {
                 let name = path.strip_prefix(&directory).unwrap_or(path).to_string_lossy().into_owned();
                 (name, File::open(path).map_err(|error| error.to_string()).and_then(read_limited))
             };
-            let text = text.map_err(|why| {
-                Failure::general(format!("cannot read {}: {why}", display_path(&cwd, path)))
+            let text = text.map_err(|reason| {
+                Failure::general(format!("cannot read {}: {reason}", display_path(&cwd, path)))
             })?;
             files.contents.insert(name.clone(), text);
             names.push(name);
@@ -230,13 +238,13 @@ impl ProjectSource {
         for (path, local) in &mut self.files.local_paths {
             let name = compose::content_name(&format!("{stack}_"), path);
             if let LocalPath::File { mode, uid, gid } = local
-                && let Some(former) = deployed.iter().find(|file| file.name == name)
+                && let Some(previous) = deployed.iter().find(|file| file.name == name)
             {
-                (*uid, *gid) = (former.uid, former.gid);
-                *mode = match (former.mode & 0o100 != 0, *mode & 0o100 != 0) {
-                    (false, true) => former.mode | ((former.mode & 0o444) >> 2),
-                    (true, false) => former.mode & !0o111,
-                    _ => former.mode,
+                (*uid, *gid) = (previous.uid, previous.gid);
+                *mode = match (previous.mode & 0o100 != 0, *mode & 0o100 != 0) {
+                    (false, true) => previous.mode | ((previous.mode & 0o444) >> 2),
+                    (true, false) => previous.mode & !0o111,
+                    _ => previous.mode,
                 };
             }
         }
@@ -330,10 +338,10 @@ impl ProjectSource {
 
     /// The diagnostics with this outcome, without duplicates.
     fn diagnostic_lines(&self, diagnostics: &[Diagnostic], outcome: Outcome) -> Vec<String> {
-        let of = diagnostics.iter().filter(|diagnostic| diagnostic.outcome == outcome);
-        let named = of
+        let matching = diagnostics.iter().filter(|diagnostic| diagnostic.outcome == outcome);
+        let with_paths = matching
             .map(|diagnostic| Diagnostic { file: self.display_path(&diagnostic.file), ..diagnostic.clone() });
-        let mut lines: Vec<String> = named.map(|diagnostic| diagnostic.to_string()).collect();
+        let mut lines: Vec<String> = with_paths.map(|diagnostic| diagnostic.to_string()).collect();
         lines.dedup();
         lines
     }
@@ -374,14 +382,18 @@ fn load_variables(
     };
     let (mut variables, mut notes) = (Variables::new(), Vec::new());
     for path in files {
-        let what =
-            |why: &dyn std::fmt::Display| Failure::general(format!("{}: {why}", display_path(cwd, &path)));
-        let text = read_regular_file(&path).map_err(|why| what(&why))?;
+        let make_failure = |reason: &dyn std::fmt::Display| {
+            Failure::general(format!("{}: {reason}", display_path(cwd, &path)))
+        };
+        let text = read_regular_file(&path).map_err(|reason| make_failure(&reason))?;
         // Values may refer to variables of earlier files, and of the environment.
-        let known = [&variables, environment].into_iter().flatten();
-        let known: Variables = known.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let defined = [&variables, environment].into_iter().flatten();
+        let defined: Variables = defined.map(|(name, value)| (name.clone(), value.clone())).collect();
         let mut unset = Vec::new();
-        variables.extend(load::parse_reporting_unset(&text, &known, &mut unset).map_err(|why| what(&why))?);
+        variables.extend(
+            load::parse_reporting_unset(&text, &defined, &mut unset)
+                .map_err(|reason| make_failure(&reason))?,
+        );
         notes.extend(unset.into_iter().map(|line| {
             format!(
                 "{}:{line}: `$` refers to an unset variable, which expands to an empty string; use single \

@@ -44,10 +44,10 @@ impl StoredSource {
             .iter()
             .map(|(name, it)| Some((name.clone(), str::from_utf8(it).ok()?.to_owned())));
         let mut files: BTreeMap<String, String> = texts.collect::<Option<_>>()?;
-        let named: BTreeSet<&str> =
+        let referenced: BTreeSet<&str> =
             files.values().flat_map(|text| identifiers(text)).chain(["HOME"]).collect();
         let mut variables = inputs.variables.clone();
-        variables.retain(|name, _| named.contains(name.as_str()));
+        variables.retain(|name, _| referenced.contains(name.as_str()));
         let bytes: usize = files.values().map(String::len).sum();
         if bytes > DeclaredSet::SOURCE_BYTES_MAX || bytes * (variables.len() + 1) > REPLAY_BYTES_MAX {
             return None;
@@ -95,8 +95,8 @@ impl StoredSource {
                 ReadResult::Needs(needed) => needed,
             };
             let missing_before = files.missing.len();
-            let why = "the web UI cannot read other files; use `rswarm stack deploy`";
-            files.missing.extend(needed.into_iter().map(|name| (name, why.to_owned())));
+            let reason = "the web UI cannot read other files; use `rswarm stack deploy`";
+            files.missing.extend(needed.into_iter().map(|name| (name, reason.to_owned())));
             if files.missing.len() == missing_before {
                 return None;
             }

@@ -81,14 +81,18 @@ impl Uploader<'_> {
     /// The manifest that was deployed last, if the cluster still has it.
     async fn previous_manifest(
         &mut self,
-        former: Option<&Upload>,
+        previous_upload: Option<&Upload>,
         mounted: &MountedPath,
     ) -> Result<Option<Manifest>> {
         let volume =
             mounted.volume.clone().filter(|name| self.deployed.existing_objects.volumes.contains_key(name));
-        let bytes = match (former, volume) {
-            (Some(former), _) => {
-                match self.client.uploads.get_manifest(pb::UploadName { digest: former.digest.clone() }).await
+        let bytes = match (previous_upload, volume) {
+            (Some(previous_upload), _) => {
+                match self
+                    .client
+                    .uploads
+                    .get_manifest(pb::UploadName { digest: previous_upload.digest.clone() })
+                    .await
                 {
                     Err(status) if status.code() == tonic::Code::NotFound => return Ok(None),
                     found => found.into_message()?.manifest,
@@ -134,7 +138,7 @@ impl Uploader<'_> {
         }
         let local = &local;
         let key = (mounted.volume.clone().unwrap_or_default(), path.to_owned());
-        let (former, is_absent) = (self.deployed.uploads.remove(&key), !local.exists());
+        let (previous_upload, is_absent) = (self.deployed.uploads.remove(&key), !local.exists());
         let has_volume = mounted.volume.is_some();
         ensure!(
             is_absent || local.is_file() == mounted.is_file,
@@ -155,7 +159,7 @@ impl Uploader<'_> {
         let created =
             checkout.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
         scanned.manifest.checkout = format!("{}-{}", checkout.ino(), created.as_nanos());
-        let previous = self.previous_manifest(former.as_ref(), mounted).await?;
+        let previous = self.previous_manifest(previous_upload.as_ref(), mounted).await?;
         if let Some(previous) = previous.filter(|previous| previous.checkout != scanned.manifest.checkout) {
             scanned.manifest.inherit_metadata(&previous, (checkout.uid(), checkout.gid()));
             if !has_volume && !is_absent {
@@ -168,9 +172,10 @@ impl Uploader<'_> {
         let digest = rswarm_system::manifest::digest(&manifest);
         let mut upload =
             Upload { path: path.to_owned(), digest, bytes, is_file: mounted.is_file, ..Upload::default() };
-        let is_changed = former.as_ref().is_none_or(|former| former.digest != upload.digest);
-        match former {
-            Some(former) if former.bytes > 0 && (is_absent || has_volume && bytes == 0) => {
+        let is_changed =
+            previous_upload.as_ref().is_none_or(|previous_upload| previous_upload.digest != upload.digest);
+        match previous_upload {
+            Some(previous_upload) if previous_upload.bytes > 0 && (is_absent || has_volume && bytes == 0) => {
                 let hint = if mounted.is_file && !is_absent {
                     "; to clear the file, leave a blank line in it"
                 } else {
@@ -180,14 +185,18 @@ impl Uploader<'_> {
                     "{path} is missing or empty locally, so the cluster keeps its contents{hint}"
                 )])?;
                 if is_absent || !has_files {
-                    return Ok(Some(former));
+                    return Ok(Some(previous_upload));
                 }
             }
-            Some(former) if is_absent && (mounted.mount_points.is_empty() || former.is_file) => {
-                return Ok(Some(former));
+            Some(previous_upload)
+                if is_absent && (mounted.mount_points.is_empty() || previous_upload.is_file) =>
+            {
+                return Ok(Some(previous_upload));
             }
             // Changing only the conflict policy would restart the service.
-            Some(former) if former.digest == upload.digest => upload.on_conflict = former.on_conflict,
+            Some(previous_upload) if previous_upload.digest == upload.digest => {
+                upload.on_conflict = previous_upload.on_conflict
+            }
             _ if is_absent && has_volume && mounted.mount_points.is_empty() && !mounted.is_file => {
                 return Ok(None);
             }
@@ -240,11 +249,11 @@ impl Uploader<'_> {
     fn scan(&mut self, path: &str, local: &Path, mounted: &MountedPath) -> Result<ScanResult> {
         let (mut progress, interval, mut shown_at) =
             (self.cx.new_progress(), self.progress_interval(), Instant::now());
-        let scanned = ScanResult::read(local, &mounted.mount_points, |done, all| {
+        let scanned = ScanResult::read(local, &mounted.mount_points, |done, total| {
             if shown_at.elapsed() >= interval {
                 shown_at = Instant::now();
                 let _ = progress
-                    .redraw(&mut self.cx.err, vec![format!("{path}: reading, {done} of {all} files")]);
+                    .redraw(&mut self.cx.err, vec![format!("{path}: reading, {done} of {total} files")]);
             }
         });
         progress.clear(&mut self.cx.err)?;
@@ -265,17 +274,17 @@ impl Uploader<'_> {
         })?;
         self.bytes += scanned.manifest.bytes();
         if self.bytes > DEPLOYMENT_BYTES_MAX {
-            let why =
+            let message =
                 format!("the total size of the relative mounts exceeds {} GiB", DEPLOYMENT_BYTES_MAX >> 30);
-            return Err(Failure::general(why).with_help(import).into());
+            return Err(Failure::general(message).with_help(import).into());
         }
         if !scanned.special_files.is_empty() {
-            let special = PathSample {
+            let special_files = PathSample {
                 count: scanned.special_files.len() as u64,
                 paths: scanned.special_files.iter().take(3).cloned().collect(),
             };
             self.cx.print_warnings(&[format!(
-                "{path}: sockets, pipes and devices are not uploaded: {special}"
+                "{path}: sockets, pipes and devices are not uploaded: {special_files}"
             )])?;
         }
         Ok(scanned)

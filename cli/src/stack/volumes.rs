@@ -39,7 +39,7 @@ pub async fn list_stack_volumes(client: &mut Client, set: &pb::SetSummary) -> Re
 fn owned_volume_name<'a>(mount: &'a Mount, stack: &str) -> Option<&'a str> {
     match mount {
         Mount::Volume { source, spec, .. } => {
-            spec.labels.get(STACK_LABEL).filter(|of| *of == local_name(stack)).map(|_| source.as_str())
+            spec.labels.get(STACK_LABEL).filter(|owner| *owner == local_name(stack)).map(|_| source.as_str())
         }
         Mount::Bind { .. } | Mount::Tmpfs { .. } => None,
     }
@@ -77,7 +77,7 @@ pub async fn remove(cx: &mut Context, client: &mut Client, stack: &str, names: S
 }
 
 fn offline_volumes_hint(stack: &str, lost: &[Kept]) -> String {
-    let nodes: Vec<&str> = lost.iter().map(|kept| kept.node.as_str()).collect();
+    let nodes: Vec<&str> = lost.iter().map(|volume| volume.node.as_str()).collect();
     format!(
         "Volumes of `{stack}` remain on offline nodes: {}. Once they are back online, run:\n  rswarm down \
          --volumes -p {stack}\n",

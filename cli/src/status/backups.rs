@@ -38,8 +38,8 @@ pub(super) fn format_rows(backups: &BackupPolicies, now_ms: u64) -> String {
     for policy in volumes.iter().take(NAMES_MAX) {
         text += &format!("\tvolume {}: {}\n", policy.volume, age(policy));
     }
-    if let more @ 1.. = volumes.len().saturating_sub(NAMES_MAX) {
-        text += &format!("\tand {more} more, none older; see `rswarm volume backup ls`\n");
+    if let omitted @ 1.. = volumes.len().saturating_sub(NAMES_MAX) {
+        text += &format!("\tand {omitted} more, none older; see `rswarm volume backup ls`\n");
     }
     let names = match unprotected.len() {
         0 => return text,

@@ -10,7 +10,7 @@ const LINES_MAX: usize = 10;
 /// A summary in one line; `None` if no task would have to move.
 pub(super) fn format_summary(spare: &pb::Spare) -> Option<String> {
     let pb::Spare { losses, examined, of, pinned_tasks } = spare;
-    let all = match (examined, of) {
+    let subject = match (examined, of) {
         (_, 0) => return None,
         (examined, of) if examined < of => {
             format!("any of the {examined} fullest nodes, of {of} with tasks")
@@ -19,9 +19,11 @@ pub(super) fn format_summary(spare: &pb::Spare) -> Option<String> {
     };
     Some(match losses.as_slice() {
         [] => match pinned_tasks {
-            0 => format!("enough capacity to lose {all}"),
-            1 => format!("enough capacity to lose {all}, but 1 task would wait for its node"),
-            count => format!("enough capacity to lose {all}, but {count} tasks would wait for their nodes"),
+            0 => format!("enough capacity to lose {subject}"),
+            1 => format!("enough capacity to lose {subject}, but 1 task would wait for its node"),
+            count => {
+                format!("enough capacity to lose {subject}, but {count} tasks would wait for their nodes")
+            }
         },
         [loss] => format!("losing {} would leave tasks unschedulable", loss.hostname),
         [first, .., last] if losses.len() == 2 => {

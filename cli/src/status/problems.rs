@@ -16,15 +16,15 @@ pub(super) fn list(text: &mut String, status: &pb::StatusResponse, now_ms: u64) 
     for problem in status.problem_details.iter().take(LINES_MAX) {
         let _ = writeln!(text, "  - {}", format_problem(problem, now_ms));
     }
-    let all: usize = status.problem_counts.values().map(|count| *count as usize).sum();
-    let more = all.max(status.problem_details.len()).saturating_sub(LINES_MAX);
-    if more > 0 {
+    let total: usize = status.problem_counts.values().map(|count| *count as usize).sum();
+    let omitted = total.max(status.problem_details.len()).saturating_sub(LINES_MAX);
+    if omitted > 0 {
         let mut kinds: Vec<(&String, &u32)> = status.problem_counts.iter().collect();
         kinds.sort_by_key(|(kind, count)| (std::cmp::Reverse(**count), *kind));
         let kinds: Vec<String> = kinds.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         let _ = writeln!(
             text,
-            "  - and {more} more; in total {}; `rswarm status --format json` lists the {} most severe",
+            "  - and {omitted} more; in total {}; `rswarm status --format json` lists the {} most severe",
             kinds.join(", "),
             status.problem_details.len()
         );
@@ -41,8 +41,8 @@ fn format_problem(problem: &pb::Problem, now_ms: u64) -> String {
     let since = match since_ms {
         0 => String::new(),
         since => {
-            let passed = Duration::from_millis(now_ms.saturating_sub(*since));
-            format!("for {}; ", humanize_duration(passed).to_lowercase())
+            let elapsed = Duration::from_millis(now_ms.saturating_sub(*since));
+            format!("for {}; ", humanize_duration(elapsed).to_lowercase())
         }
     };
     format!("{subject}{message} ({since}see `{command}`)")

@@ -69,13 +69,13 @@ impl SyncFlags {
         if self.branch.is_some() || self.tag.is_some() {
             (spec.branch, spec.tag) = (self.branch.unwrap_or_default(), self.tag.unwrap_or_default());
         }
-        for (list, given) in [
+        for (list, values) in [
             (&mut spec.files, self.files),
             (&mut spec.env_files, self.env_files),
             (&mut spec.profiles, self.profiles),
         ] {
-            if !given.is_empty() {
-                *list = given.into_iter().filter(|it| !it.is_empty()).collect();
+            if !values.is_empty() {
+                *list = values.into_iter().filter(|it| !it.is_empty()).collect();
             }
         }
         set(&mut spec.path, self.path);
@@ -93,8 +93,8 @@ impl SyncFlags {
     }
 }
 
-fn set<T>(field: &mut T, given: Option<T>) {
-    if let Some(value) = given {
+fn set<T>(field: &mut T, new_value: Option<T>) {
+    if let Some(value) = new_value {
         *field = value;
     }
 }

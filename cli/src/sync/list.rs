@@ -47,7 +47,7 @@ impl Ls {
         let text = |row: &Struct, column: &str| row.get(column).map(ToString::to_string).unwrap_or_default();
         for (key, column) in [("name", "Name"), ("stack", "Stack"), ("state", "State")] {
             rows.retain(|row| {
-                filter::matches_any(&self.options.filters, key, |wanted| text(row, column) == wanted)
+                filter::matches_any(&self.options.filters, key, |value| text(row, column) == value)
             });
         }
         if self.options.quiet {

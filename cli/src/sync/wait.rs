@@ -52,9 +52,9 @@ async fn follow(cx: &mut Context, client: &mut Client, name: &str, before: &GitS
             }
         }
         for name in before.stacks.keys().filter(|it| !sync.stacks.contains_key(*it)) {
-            let fate = if sync.spec.prune { "removed" } else { "no longer synced" };
+            let outcome = if sync.spec.prune { "removed" } else { "no longer synced" };
             if printed.insert(name.clone()) {
-                writeln!(cx.out, "{}: {fate}", local_name(name))?;
+                writeln!(cx.out, "{}: {outcome}", local_name(name))?;
             }
         }
         cx.out.flush()?;
@@ -64,8 +64,8 @@ async fn follow(cx: &mut Context, client: &mut Client, name: &str, before: &GitS
         if sync.paused || !is_busy {
             let rollbacks = rollback_statuses(client, &sync).await;
             if let Some((name, status)) = rollbacks.iter().find(|(_, it)| it.state.is_paused()) {
-                let why = failure(&sync).map(|it| format!("{it}\n")).unwrap_or_default();
-                let message = format!("{why}the rollback of {name} has failed too: {}", status.message);
+                let reason = failure(&sync).map(|it| format!("{it}\n")).unwrap_or_default();
+                let message = format!("{reason}the rollback of {name} has failed too: {}", status.message);
                 return Err(Failure::general(message).with_help(format!("see `rswarm why {name}`")).into());
             }
             if !rollbacks.iter().any(|(_, it)| it.state.is_moving()) {

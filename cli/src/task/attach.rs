@@ -87,8 +87,8 @@ impl DetachKeyMatcher {
             let mut pending = self.keys[..self.matched_keys].to_vec();
             pending.push(*byte);
             // The sequence may restart within a partial match, such as `a,b` in `a,a,b`.
-            let begins = (0..pending.len()).find(|from| self.keys.starts_with(&pending[*from..]));
-            let flushed = begins.unwrap_or(pending.len());
+            let match_start = (0..pending.len()).find(|from| self.keys.starts_with(&pending[*from..]));
+            let flushed = match_start.unwrap_or(pending.len());
             out.extend_from_slice(&pending[..flushed]);
             self.matched_keys = pending.len() - flushed;
             if self.matched_keys > 0 && self.matched_keys == self.keys.len() {

@@ -72,14 +72,16 @@ impl Cp {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         match (parse_path(&self.source), parse_path(&self.destination)) {
             (CopyPath::Task(task, path), to @ (CopyPath::Local(_) | CopyPath::Stream)) => {
-                let what = || format!("cannot copy {}", self.source);
-                let task = self.container.select_in(&resolve_task(cx, task).await.with_context(what)?);
-                self.copy_from_task(cx, &task, path, to).await.with_context(what)
+                let error_context = || format!("cannot copy {}", self.source);
+                let task =
+                    self.container.select_in(&resolve_task(cx, task).await.with_context(error_context)?);
+                self.copy_from_task(cx, &task, path, to).await.with_context(error_context)
             }
             (from @ (CopyPath::Local(_) | CopyPath::Stream), CopyPath::Task(task, path)) => {
-                let what = || format!("cannot copy to {}", self.destination);
-                let task = self.container.select_in(&resolve_task(cx, task).await.with_context(what)?);
-                self.copy_to_task(cx, from, &task, path).await.with_context(what)
+                let error_context = || format!("cannot copy to {}", self.destination);
+                let task =
+                    self.container.select_in(&resolve_task(cx, task).await.with_context(error_context)?);
+                self.copy_to_task(cx, from, &task, path).await.with_context(error_context)
             }
             (CopyPath::Task(..), CopyPath::Task(..)) => {
                 let failure = Failure::usage_error("copying between two tasks is not supported");
@@ -107,7 +109,7 @@ impl Cp {
         let stream_options = pb::CopyStream { path: path.clone(), follow, ..Default::default() };
         let (_sender, output) =
             open_task_stream(&mut cx.client().await?, task, StreamKind::Copy(stream_options)).await?;
-        let CopyPath::Local(here) = to else {
+        let CopyPath::Local(local_path) = to else {
             return receive(output, |bytes| Ok(cx.out.raw_writer().write_all(bytes)?)).await;
         };
         let (sender, receiver) = mpsc::channel::<io::Result<bytes::Bytes>>(BUFFERED_MESSAGES);
@@ -117,19 +119,20 @@ impl Cp {
             contents_only: means_directory_contents(&path),
             preserves_owners: self.archive,
         };
-        let there = std::path::absolute(here).context("cannot determine the current directory")?;
-        let there = with_slash(there, here);
+        let absolute_path =
+            std::path::absolute(local_path).context("cannot determine the current directory")?;
+        let absolute_path = with_slash(absolute_path, local_path);
         let work = tokio::task::spawn_blocking(move || {
             let reader = ChunkReader { receiver, chunk: bytes::Bytes::new() };
-            files::unpack(&files::root()?, &there, &target, reader)
+            files::unpack(&files::root()?, &absolute_path, &target, reader)
         });
         let mut copied = 0;
         let received = receive_into(output, &sender, &mut copied).await;
         drop(sender);
         let unpacked = work.await.context("the thread that extracts the archive panicked")?;
         received?;
-        unpacked.with_context(|| here.to_owned())?;
-        self.print_summary(cx, copied, &format!("to {here}"))
+        unpacked.with_context(|| local_path.to_owned())?;
+        self.print_summary(cx, copied, &format!("to {local_path}"))
     }
 
     async fn copy_to_task(&self, cx: &mut Context, from: CopyPath<'_>, task: &str, path: &str) -> Result<()> {
@@ -139,13 +142,14 @@ impl Cp {
             archive: self.archive,
             ..Default::default()
         };
-        let here = match from {
-            CopyPath::Local(here) => {
-                let source = std::path::absolute(here).context("cannot determine the current directory")?;
+        let local_path = match from {
+            CopyPath::Local(local_path) => {
+                let source =
+                    std::path::absolute(local_path).context("cannot determine the current directory")?;
                 let name = base_name(&source);
                 stream_options.name =
                     name.into_string().map_err(|name| anyhow::anyhow!("{name:?} is not UTF-8"))?;
-                stream_options.contents = means_directory_contents(here);
+                stream_options.contents = means_directory_contents(local_path);
                 Some(source)
             }
             CopyPath::Stream | CopyPath::Task(..) => None,
@@ -153,10 +157,10 @@ impl Cp {
         let (sender, mut output) =
             open_task_stream(&mut cx.client().await?, task, StreamKind::Copy(stream_options)).await?;
         let follow =
-            self.follow_link || here.as_ref().is_some_and(|_| means_directory_contents(&self.source));
+            self.follow_link || local_path.as_ref().is_some_and(|_| means_directory_contents(&self.source));
         let work = tokio::task::spawn_blocking(move || -> io::Result<u64> {
             let mut writer = TaskWriter { sender, count: 0 };
-            match here {
+            match local_path {
                 Some(path) => {
                     let mut buffered = io::BufWriter::with_capacity(CHUNK_BYTES, &mut writer);
                     files::pack(&files::root()?, &path, follow, &mut buffered)?;
@@ -232,7 +236,7 @@ async fn receive_into(
 ) -> Result<()> {
     let cut = || io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is truncated");
     loop {
-        let what = match output.message().await {
+        let payload = match output.message().await {
             Ok(Some(message)) => message.what,
             Ok(None) => {
                 let _ = sender.send(Err(cut())).await;
@@ -243,7 +247,7 @@ async fn receive_into(
                 return Err(failure_from_status(&status).into());
             }
         };
-        match what {
+        match payload {
             Some(Output::Stdout(bytes)) => {
                 *copied += bytes.len() as u64;
                 if sender.send(Ok(bytes)).await.is_err() {
@@ -287,8 +291,8 @@ struct TaskWriter {
 }
 
 impl TaskWriter {
-    fn send_input(&self, what: Input) -> io::Result<()> {
-        self.sender.blocking_send(input_message(what)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    fn send_input(&self, input: Input) -> io::Result<()> {
+        self.sender.blocking_send(input_message(input)).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }
 

@@ -130,13 +130,13 @@ fn report_start_failure(cx: &mut Context, task: &str, failed: &pb::EnterFailed) 
 }
 
 /// The variables from env files, followed by those from options, which override them.
-fn collect_env_vars(files: &[PathBuf], given: Vec<String>) -> Result<Vec<String>> {
+fn collect_env_vars(files: &[PathBuf], env_args: Vec<String>) -> Result<Vec<String>> {
     let mut variables = Vec::new();
     for path in files {
-        let found = env_file::read(path)?.into_iter().filter_map(EnvVarArg::resolve);
-        variables.extend(found.map(|variable| format!("{}={}", variable.name, variable.value)));
+        let file_variables = env_file::read(path)?.into_iter().filter_map(EnvVarArg::resolve);
+        variables.extend(file_variables.map(|variable| format!("{}={}", variable.name, variable.value)));
     }
-    variables.extend(given.into_iter().filter_map(resolve_env_var));
+    variables.extend(env_args.into_iter().filter_map(resolve_env_var));
     Ok(variables)
 }
 

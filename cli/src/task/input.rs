@@ -19,17 +19,17 @@ pub struct FlowControlCredit(Arc<(Mutex<Option<u64>>, Condvar)>);
 impl FlowControlCredit {
     /// Sets the total number of bytes that the other side accepts.
     pub fn grant(&self, bytes: u64) {
-        let (granted, grown) = &*self.0;
+        let (granted, condvar) = &*self.0;
         *granted.lock().unwrap_or_else(PoisonError::into_inner) = Some(bytes);
-        grown.notify_all();
+        condvar.notify_all();
     }
 
     /// Waits until the other side accepts more than `sent` bytes.
     fn wait(&self, sent: u64) {
-        let (granted, grown) = &*self.0;
+        let (granted, condvar) = &*self.0;
         let guard = granted.lock().unwrap_or_else(PoisonError::into_inner);
         let full = |granted: &mut Option<u64>| granted.is_some_and(|granted| sent >= granted);
-        drop(grown.wait_while(guard, full));
+        drop(condvar.wait_while(guard, full));
     }
 }
 
@@ -45,7 +45,7 @@ pub fn forward_stdin(
     let mut buffer = vec![0; CHUNK_BYTES];
     let mut sent = 0;
     while let Ok(count @ 1..) = stdin.read(&mut buffer) {
-        let (bytes, over) = take(&buffer[..count]);
+        let (bytes, is_finished) = take(&buffer[..count]);
         if !bytes.is_empty() {
             credit.wait(sent);
             sent += bytes.len() as u64;
@@ -53,7 +53,7 @@ pub fn forward_stdin(
                 return false;
             }
         }
-        if over {
+        if is_finished {
             return true;
         }
     }

@@ -31,9 +31,9 @@ const BUFFERED_MESSAGES: usize = 16;
 async fn request_task_action(
     client: &mut Client,
     task: &str,
-    what: pb::task_action_request::What,
+    action: pb::task_action_request::What,
 ) -> Result<pb::TaskActionResponse> {
-    send(client, pb::TaskActionRequest { task: task.into(), what: what.into(), ..Default::default() }).await
+    send(client, pb::TaskActionRequest { task: task.into(), what: action.into(), ..Default::default() }).await
 }
 
 async fn send(client: &mut Client, request: pb::TaskActionRequest) -> Result<pb::TaskActionResponse> {
@@ -68,8 +68,8 @@ async fn open_task_stream(
     Ok((sender, response.into_message().with_context(|| task.to_owned())?))
 }
 
-fn input_message(what: Input) -> pb::EnterInput {
-    pb::EnterInput { what: Some(what) }
+fn input_message(input: Input) -> pb::EnterInput {
+    pb::EnterInput { what: Some(input) }
 }
 
 /// Prints the output of a process in a task, and exits with its exit code. `subject` names the process in errors.

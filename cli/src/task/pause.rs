@@ -34,10 +34,10 @@ impl Unpause {
     }
 }
 
-async fn run_task_action(cx: &mut Context, tasks: &[String], what: What) -> Result<()> {
+async fn run_task_action(cx: &mut Context, tasks: &[String], action: What) -> Result<()> {
     let mut client = cx.client().await?;
     cx.run_for_each(tasks, async |cx, task| {
-        request_task_action(&mut client, task, what).await?;
+        request_task_action(&mut client, task, action).await?;
         Ok(writeln!(cx.out, "{task}")?)
     })
     .await

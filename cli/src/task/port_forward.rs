@@ -126,9 +126,9 @@ async fn forward_connection(stream: TcpStream, mut client: Client, task: &str, p
         }
         Ok(())
     };
-    let ended = outward.await;
+    let result = outward.await;
     inward.abort();
-    ended.with_context(|| task.to_owned())
+    result.with_context(|| task.to_owned())
 }
 
 #[cfg(test)]

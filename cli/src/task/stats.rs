@@ -90,25 +90,25 @@ impl Stats {
 /// Resource usage by task ID. Omits tasks that exit in the meantime.
 async fn sample_usage(
     client: &mut Client,
-    of: &[String],
+    targets: &[String],
 ) -> Result<BTreeMap<String, pb::TaskActionResponse>> {
     let services = client.services(&[]).await?.services;
-    let named = |name: &String| {
+    let is_service = |name: &String| {
         services.iter().any(|service| {
             service.id == *name || service.spec.as_ref().is_some_and(|spec| spec.name == *name)
         })
     };
-    let (services, tasks): (Vec<String>, Vec<String>) = of.iter().cloned().partition(named);
-    let mut found = Vec::new();
-    if of.is_empty() || !services.is_empty() {
+    let (services, tasks): (Vec<String>, Vec<String>) = targets.iter().cloned().partition(is_service);
+    let mut samples = Vec::new();
+    if targets.is_empty() || !services.is_empty() {
         let request = pb::ListTasksRequest { services, ..Default::default() };
-        found.extend(client.tasks(request).await?.tasks);
+        samples.extend(client.tasks(request).await?.tasks);
     }
     if !tasks.is_empty() {
         let request = pb::ListTasksRequest { tasks, ..Default::default() };
-        found.extend(client.tasks(request).await?.tasks);
+        samples.extend(client.tasks(request).await?.tasks);
     }
-    let running = found.into_iter().filter(|task| task.observed() == pb::Observed::Running);
+    let running = samples.into_iter().filter(|task| task.observed() == pb::Observed::Running);
     let responses = join_all(running.map(|task| {
         let mut client = client.clone();
         async move { request_task_action(&mut client, &task.id, What::Stats).await }
@@ -118,11 +118,11 @@ async fn sample_usage(
 
 fn table_row(response: &pb::TaskActionResponse, before: Option<&pb::TaskActionResponse>) -> Struct {
     let now = response.usage.unwrap_or_default();
-    let earlier = before.and_then(|before| before.usage).filter(|earlier| earlier.at_ns < now.at_ns);
+    let previous = before.and_then(|before| before.usage).filter(|previous| previous.at_ns < now.at_ns);
     // For a task that has just started, there is no earlier measurement.
-    let busy = earlier.map(|earlier| {
-        let cpu = now.cpu_ns.saturating_sub(earlier.cpu_ns) as f64;
-        cpu * 100.0 / (now.at_ns - earlier.at_ns) as f64
+    let busy = previous.map(|previous| {
+        let cpu = now.cpu_ns.saturating_sub(previous.cpu_ns) as f64;
+        cpu * 100.0 / (now.at_ns - previous.at_ns) as f64
     });
     let percent = |share: f64| format!("{share:.2}%");
     let limit = now.memory_limit_bytes.max(1);

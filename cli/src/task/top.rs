@@ -42,11 +42,11 @@ fn render(processes: &[pb::TaskProcess], now_ms: u64) -> String {
     for process in processes {
         let age_ms = now_ms.saturating_sub(process.started_at_ms).max(1);
         let busy = (process.cpu_ns / 10_000 / age_ms).min(99);
-        let stamp = format_rfc3339(process.started_at_ms * 1_000_000);
+        let timestamp = format_rfc3339(process.started_at_ms * 1_000_000);
         // The time for processes of the last 24 hours, and the date for older ones.
         let started = match age_ms < 24 * 60 * 60 * 1000 {
-            true => stamp.get(11..16),
-            false => stamp.get(5..10),
+            true => timestamp.get(11..16),
+            false => timestamp.get(5..10),
         };
         let tty = process.tty.map_or("?".to_owned(), |number| format!("pts/{number}"));
         let seconds = process.cpu_ns / 1_000_000_000;

@@ -71,7 +71,7 @@ pub fn repository_and_tag(reference: &str) -> (&str, &str) {
 }
 
 /// The first twelve digits of an image's id, or the whole id.
-pub fn id(image: &pb::Image, whole: bool) -> &str {
+pub fn id(image: &pb::Image, no_trunc: bool) -> &str {
     let short = image.id.strip_prefix("sha256:").unwrap_or(&image.id);
-    if whole { &image.id } else { short.get(..12).unwrap_or(short) }
+    if no_trunc { &image.id } else { short.get(..12).unwrap_or(short) }
 }

@@ -24,6 +24,6 @@ pub fn node_view(
         .into()
 }
 
-fn remaining_task_view(left: &&pb::Remaining) -> Struct {
-    Struct::new("remaining").with("Task", &left.name).with("TaskID", &left.task_id).with("Why", &left.why)
+fn remaining_task_view(task: &&pb::Remaining) -> Struct {
+    Struct::new("remaining").with("Task", &task.name).with("TaskID", &task.task_id).with("Why", &task.why)
 }

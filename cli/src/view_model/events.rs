@@ -80,8 +80,8 @@ impl EventFeed {
     }
 
     /// Waits until the next refresh is due, given how long the last one took.
-    pub async fn wait_for_next_refresh(&self, took: Duration) {
-        wait_for_next_refresh(took, &self.new_event).await;
+    pub async fn wait_for_next_refresh(&self, elapsed: Duration) {
+        wait_for_next_refresh(elapsed, &self.new_event).await;
     }
 
     /// The recent events, oldest first.

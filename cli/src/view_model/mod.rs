@@ -81,8 +81,8 @@ impl SnapshotResponses {
             *cache = TaskCache::default();
             return Ok(Self { status, ..Self::default() });
         }
-        let brief = pb::ListServicesRequest { previous_max: Some(0), ..Default::default() };
-        let services = client.control.list_services(brief).await?.into_inner();
+        let brief_request = pb::ListServicesRequest { previous_max: Some(0), ..Default::default() };
+        let services = client.control.list_services(brief_request).await?.into_inner();
         let routes = fetch_label_routes(client, &services.services).await;
         cache.refresh(client, changed).await?;
         // An older daemon has neither.
@@ -294,11 +294,11 @@ fn collect_problems(status: &pb::StatusResponse) -> (Vec<Problem>, u32) {
             message: message.clone(),
             ..Problem::default()
         };
-        let all: Vec<Problem> = status.problems.iter().map(to_problem).collect();
-        let count = u32::try_from(all.len()).unwrap_or(u32::MAX);
-        return (all, count);
+        let problems: Vec<Problem> = status.problems.iter().map(to_problem).collect();
+        let count = u32::try_from(problems.len()).unwrap_or(u32::MAX);
+        return (problems, count);
     }
-    let listed = u32::try_from(status.problem_details.len()).unwrap_or(u32::MAX);
+    let detail_count = u32::try_from(status.problem_details.len()).unwrap_or(u32::MAX);
     let count = status.problem_counts.values().fold(0, |sum: u32, count| sum.saturating_add(*count));
     let problem = |error: &pb::Problem| Problem {
         severity: error.severity.clone(),
@@ -311,7 +311,7 @@ fn collect_problems(status: &pb::StatusResponse) -> (Vec<Problem>, u32) {
         since_ms: error.since_ms,
         command: error.command.clone(),
     };
-    (status.problem_details.iter().map(problem).collect(), count.max(listed))
+    (status.problem_details.iter().map(problem).collect(), count.max(detail_count))
 }
 
 #[cfg(test)]

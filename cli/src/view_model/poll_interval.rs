@@ -14,9 +14,9 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before resubscribing to events after the daemon closes the stream.
 pub(super) const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(2);
 
-/// Waits until the next refresh: first for a delay based on `took`, the last refresh's duration, then for an event.
-pub(super) async fn wait_for_next_refresh(took: Duration, happened: &Notify) {
-    sleep((took * REFRESH_PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+/// Waits until the next refresh: first for a delay based on `elapsed`, the last refresh's duration, then for an event.
+pub(super) async fn wait_for_next_refresh(elapsed: Duration, new_event: &Notify) {
+    sleep((elapsed * REFRESH_PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     // Refresh after the timeout even if nothing happened.
-    let _ = timeout(EVENT_TIMEOUT, happened.notified()).await;
+    let _ = timeout(EVENT_TIMEOUT, new_event.notified()).await;
 }

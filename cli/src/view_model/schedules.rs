@@ -77,8 +77,8 @@ impl CronJob {
 }
 
 /// The policies, the failed ones first, and then the volumes without one.
-pub(super) fn backups(listed: BackupPolicies) -> Vec<Backup> {
-    let policies = listed.policies.iter().map(|policy| {
+pub(super) fn backups(response: BackupPolicies) -> Vec<Backup> {
+    let policies = response.policies.iter().map(|policy| {
         let error = policy.last.as_ref().map(|last| last.error.clone()).unwrap_or_default();
         let last = policy.last_stored.as_ref();
         Backup {
@@ -98,7 +98,7 @@ pub(super) fn backups(listed: BackupPolicies) -> Vec<Backup> {
         }
     });
     let unprotected = |volume| Backup { volume, state: "unprotected", ..Backup::default() };
-    let mut all = Vec::from_iter(policies.chain(listed.unprotected.into_iter().map(unprotected)));
-    all.sort_by_key(|backup| backup.status);
-    all
+    let mut rows = Vec::from_iter(policies.chain(response.unprotected.into_iter().map(unprotected)));
+    rows.sort_by_key(|backup| backup.status);
+    rows
 }

@@ -93,7 +93,9 @@ impl Service {
             name: service.spec.name.clone(),
             stack: service.declaration.as_ref().map(|set| set.owner.clone()).unwrap_or_default(),
             is_run: service.run_of.is_some(),
-            image: container.map(|one| without_digest(&one.image).to_owned()).unwrap_or_default(),
+            image: container
+                .map(|container_spec| without_digest(&container_spec.image).to_owned())
+                .unwrap_or_default(),
             mode: service.spec.mode.name(),
             display_status,
             running,

@@ -72,7 +72,7 @@ pub(super) fn visible_tasks(
     let rendered = tasks.iter().filter(|task| task.is_live()).chain(failed.into_values());
     let runs: BTreeSet<ServiceId> =
         services.iter().filter(|it| it.run_of.is_some()).map(|it| it.id).collect();
-    let one = |task: &model::Task| {
+    let to_view = |task: &model::Task| {
         let is_lost = task.is_live() && task.node.is_some_and(|node| lost.contains(&node.to_string()));
         let is_past = !task.is_live()
             && (live.contains(&(task.service, task.slot)) || runs.contains(&task.service))
@@ -80,7 +80,7 @@ pub(super) fn visible_tasks(
         let is_outdated = versions.get(&task.service).is_some_and(|version| *version != task.spec_version);
         (task.id.to_string(), Task::new(task, is_lost, is_past, is_outdated))
     };
-    rendered.map(one).collect()
+    rendered.map(to_view).collect()
 }
 
 impl Task {

@@ -45,7 +45,7 @@ pub struct TaskCache {
 impl TaskCache {
     /// Brings the list up to date.
     pub(super) async fn refresh(&mut self, client: &mut Client, changed: ChangedServices) -> Result<()> {
-        let brief = pb::ListTasksRequest { brief: true, ..Default::default() };
+        let brief_request = pb::ListTasksRequest { brief: true, ..Default::default() };
         let now = Instant::now();
         if self.can_refresh_partially(&changed, now) {
             if changed.services.is_empty() {
@@ -53,7 +53,7 @@ impl TaskCache {
             }
             let request = pb::ListTasksRequest {
                 services: changed.services.iter().cloned().collect(),
-                ..brief.clone()
+                ..brief_request.clone()
             };
             // The request fails if a service has been removed.
             if let Ok(part) = client.tasks(request).await {
@@ -61,7 +61,7 @@ impl TaskCache {
                 return Ok(());
             }
         }
-        self.list = Arc::new(client.tasks(brief).await?);
+        self.list = Arc::new(client.tasks(brief_request).await?);
         self.full_fetch_at = Some(now);
         Ok(())
     }

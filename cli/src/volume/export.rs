@@ -36,9 +36,10 @@ impl Export {
             Some(node) => client.resolve_node_name(node).await?,
             None => String::new(),
         };
-        let what = || format!("cannot export `{name}`");
+        let error_context = || format!("cannot export `{name}`");
         let request = pb::ExportVolumeRequest { name: name.clone(), node };
-        let mut chunks = client.control.export_volume(request).await.into_message().with_context(what)?;
+        let mut chunks =
+            client.control.export_volume(request).await.into_message().with_context(error_context)?;
         let nested = nested_volumes(&mut client, &name).await.unwrap_or_default();
         if !nested.is_empty() {
             let nested = Vec::from_iter(nested).join(", ");
@@ -60,8 +61,11 @@ impl Export {
         }
         let mut file = output.as_ref().map(create).transpose()?;
         let (mut progress, mut bytes) = (cx.new_progress(), 0);
-        while let Some(chunk) =
-            chunks.message().await.map_err(|status| failure_from_status(&status)).with_context(what)?
+        while let Some(chunk) = chunks
+            .message()
+            .await
+            .map_err(|status| failure_from_status(&status))
+            .with_context(error_context)?
         {
             if chunk.is_in_use {
                 cx.print_warnings(&[format!(
@@ -70,7 +74,7 @@ impl Export {
                 )])?;
             }
             match &mut file {
-                Some(file) => file.write_all(&chunk.data).with_context(what)?,
+                Some(file) => file.write_all(&chunk.data).with_context(error_context)?,
                 None => cx.out.raw_writer().write_all(&chunk.data)?,
             }
             bytes += chunk.data.len() as u64;
@@ -80,8 +84,8 @@ impl Export {
             }
         }
         if let Some((file, path)) = file.zip(output) {
-            file.as_file().sync_all().with_context(what)?;
-            file.persist(path).with_context(what)?;
+            file.as_file().sync_all().with_context(error_context)?;
+            file.persist(path).with_context(error_context)?;
         }
         Ok(())
     }
@@ -92,10 +96,11 @@ async fn nested_volumes(client: &mut Client, name: &str) -> Result<BTreeSet<Stri
     if !Upload::is_volume(name) {
         return Ok(BTreeSet::new());
     }
-    let listed = super::cluster::list(client).await?.volumes;
-    let named = listed.iter().map(|it| it.name.clone()).filter(|it| it.starts_with(&format!("{name}.")));
-    let mut nested: BTreeSet<String> = named.collect();
-    for users in listed.iter().filter(|it| it.name == name && !it.services.is_empty()) {
+    let volumes = super::cluster::list(client).await?.volumes;
+    let nested_names =
+        volumes.iter().map(|it| it.name.clone()).filter(|it| it.starts_with(&format!("{name}.")));
+    let mut nested: BTreeSet<String> = nested_names.collect();
+    for users in volumes.iter().filter(|it| it.name == name && !it.services.is_empty()) {
         for service in decode_all::<_, Service>(client.services(&users.services).await?.services)? {
             let mounts = || service.spec.task.mounts();
             let is_inside = |inner: &&Mount| {

@@ -63,27 +63,27 @@ impl Import {
                 .with_help("use --replace to switch to the imported files")
                 .into());
         }
-        let what = || format!("cannot import `{name}`");
+        let error_context = || format!("cannot import `{name}`");
         if existing.is_some() {
             // Only a manager can activate the imported copy.
-            client.nodes().await.with_context(what)?;
+            client.nodes().await.with_context(error_context)?;
         }
         let head = pb::ImportVolumeChunk { name: name.clone(), as_stale: exists, ..Default::default() };
-        let generation = upload_files(cx, &mut client, head, &source).await.with_context(what)?;
+        let generation = upload_files(cx, &mut client, head, &source).await.with_context(error_context)?;
         if listed.is_some() {
-            let here = client.brief_status().await?;
-            await_report(cx, name, &here.node_id, generation).await?;
+            let local_status = client.brief_status().await?;
+            await_report(cx, name, &local_status.node_id, generation).await?;
             if existing.is_some() {
                 let generation = Some(generation).filter(|_| exists);
                 let adopted = cluster::switch_copy(
                     cx,
                     &mut client,
                     name,
-                    Action::Adopt(Adopt { node: here.node_id, generation }),
+                    Action::Adopt(Adopt { node: local_status.node_id, generation }),
                 )
                 .await;
                 adopted.with_context(|| {
-                    format!("the files are on {0}, but not in use until `rswarm volume adopt {name} --node {0}` succeeds", here.hostname)
+                    format!("the files are on {0}, but not in use until `rswarm volume adopt {name} --node {0}` succeeds", local_status.hostname)
                 })?;
             }
         }
@@ -166,8 +166,8 @@ async fn send_chunks(
 async fn await_report(cx: &Context, name: &str, node: &str, generation: u64) -> Result<()> {
     let deadline = Instant::now() + REPORT_TIMEOUT;
     loop {
-        let listed = cluster::list_if_tracked(cx).await?.unwrap_or_default();
-        let mut copies = listed.volumes.iter().filter(|it| it.name == name).flat_map(|it| &it.copies);
+        let response = cluster::list_if_tracked(cx).await?.unwrap_or_default();
+        let mut copies = response.volumes.iter().filter(|it| it.name == name).flat_map(|it| &it.copies);
         if copies.any(|it| {
             it.node == node
                 && it.copy.as_ref().is_some_and(|it| generation == 0 || it.generation == generation)

@@ -44,7 +44,7 @@ impl Ls {
 fn render(volumes: &[pb::Volume], options: &ListOptions) -> Result<String> {
     let filters = &options.filters;
     let matching = |volume: &&pb::Volume| {
-        let dangling = |wanted: &str| filter::is_true(wanted) == volume.users.is_empty();
+        let dangling = |value: &str| filter::is_true(value) == volume.users.is_empty();
         filter::matches_any(filters, "name", |part| volume.name.contains(part))
             && filter::matches_any(filters, "driver", |driver| driver == "local")
             && filter::matches_any(filters, "dangling", dangling)

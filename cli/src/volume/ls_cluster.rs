@@ -25,25 +25,25 @@ pub const LISTING: ListFormat = ListFormat {
 pub async fn run(cx: &mut Context, options: &ListOptions) -> Result<()> {
     filter::validate_keys(&options.filters, &["name", "node", "state"])?;
     let mut client = cx.client().await?;
-    let listed = super::cluster::list(&mut client).await?;
+    let response = super::cluster::list(&mut client).await?;
     // Sizes are best effort: nodes that are down or slow to measure report none.
     let measured = match options.quiet {
         true => None,
         false => client.control.measure_volumes(pb::MeasureVolumesRequest { moves_only: false }).await.ok(),
     };
     let measured = measured.map(tonic::Response::into_inner).unwrap_or_default();
-    cx.print(&render(&listed, &measured, options, units::now_ms())?)
+    cx.print(&render(&response, &measured, options, units::now_ms())?)
 }
 
 fn render(
-    listed: &pb::ListClusterVolumesResponse,
+    response: &pb::ListClusterVolumesResponse,
     measured: &pb::MeasureVolumesResponse,
     options: &ListOptions,
     now_ms: u64,
 ) -> Result<String> {
     let mut rows = Vec::new();
-    let host = |id: &str| listed.node_names.get(id).map_or("", String::as_str);
-    for volume in listed
+    let host = |id: &str| response.node_names.get(id).map_or("", String::as_str);
+    for volume in response
         .volumes
         .iter()
         .filter(|it| filter::matches_any(&options.filters, "name", |part| it.name.contains(part)))
@@ -92,8 +92,8 @@ fn render(
 }
 
 /// A row (node, state, details) for each copy of the volume, plus one for the home node if it has reported no copy.
-fn copy_rows(listed: &Listed) -> Vec<(&str, &'static str, Option<&pb::VolumeCopy>)> {
-    let single = listed.volume.as_ref().filter(|volume| volume.scope == "single");
+fn copy_rows(entry: &Listed) -> Vec<(&str, &'static str, Option<&pb::VolumeCopy>)> {
+    let single = entry.volume.as_ref().filter(|volume| volume.scope == "single");
     let state = |copy: &Copy| match (copy.copy.as_ref().map(pb::VolumeCopy::location), single) {
         (Some(CopyLocation::Incoming), _) => "incoming",
         _ if copy.stale => "stale",
@@ -102,8 +102,8 @@ fn copy_rows(listed: &Listed) -> Vec<(&str, &'static str, Option<&pb::VolumeCopy
         (_, Some(_)) => "undecided",
     };
     let mut rows: Vec<_> =
-        listed.copies.iter().map(|copy| (copy.node.as_str(), state(copy), copy.copy.as_ref())).collect();
-    if let Some(volume) = listed
+        entry.copies.iter().map(|copy| (copy.node.as_str(), state(copy), copy.copy.as_ref())).collect();
+    if let Some(volume) = entry
         .volume
         .as_ref()
         .filter(|_| rows.iter().all(|(_, state, _)| matches!(*state, "stale" | "incoming")))

@@ -25,11 +25,11 @@ impl Prune {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         filter::validate_keys(&self.filters, &["label"])?;
         let volumes = super::volumes(cx, Vec::new()).await?;
-        let listed = super::cluster::list_if_tracked(cx).await;
-        let listed =
-            listed.context("cannot determine which volumes are needed by services")?.unwrap_or_default();
+        let response = super::cluster::list_if_tracked(cx).await;
+        let response =
+            response.context("cannot determine which volumes are needed by services")?.unwrap_or_default();
         let is_needed =
-            |name: &str| listed.volumes.iter().any(|it| it.name == name && !it.services.is_empty());
+            |name: &str| response.volumes.iter().any(|it| it.name == name && !it.services.is_empty());
         let unwanted = |volume: &&pb::Volume| {
             volume.users.is_empty()
                 && !is_needed(&volume.name)

@@ -52,11 +52,11 @@ impl Move {
             let limit =
                 self.max_downtime.map_or(0, |time| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).max(1));
             let action = Action::Move(request::Move { to, downtime_max_ns: limit });
-            let moving = cluster::change_volume(&mut client, name, action)
+            let moving_volumes = cluster::change_volume(&mut client, name, action)
                 .await
                 .with_context(|| format!("cannot move `{name}`"))?;
             if !self.detach {
-                wait_for_move(cx, &mut client, name, &moving).await?;
+                wait_for_move(cx, &mut client, name, &moving_volumes).await?;
             }
         }
         Ok(writeln!(cx.out, "{name}")?)
@@ -65,22 +65,22 @@ impl Move {
 
 /// Moves a volume to a node, or to any other node if `to` is empty, and waits for the move.
 pub async fn move_to(cx: &mut Context, client: &mut Client, name: &str, to: String) -> Result<()> {
-    let moving =
+    let moving_volumes =
         cluster::change_volume(client, name, Action::Move(request::Move { to, downtime_max_ns: 0 })).await;
-    let moving = moving.with_context(|| format!("cannot move `{name}`"))?;
-    wait_for_move(cx, client, name, &moving).await
+    let moving_volumes = moving_volumes.with_context(|| format!("cannot move `{name}`"))?;
+    wait_for_move(cx, client, name, &moving_volumes).await
 }
 
 /// Moves all volumes that can be moved off a node, one placement group at a time.
 pub async fn evacuate_node(cx: &mut Context, client: &mut Client, node: &str) -> Result<()> {
     let (mut tried, mut failures) = (std::collections::BTreeSet::new(), Vec::new());
     loop {
-        let listed = cluster::list(client).await?;
+        let response = cluster::list(client).await?;
         let is_next = |volume: &&pb::ClusterVolume| {
             matches!(volume.kind(), pb::VolumeKind::Named | pb::VolumeKind::Anonymous)
                 && !tried.contains(&volume.name)
         };
-        let Some(volume) = cluster::volumes_only_on(&listed, node).map(|(volume, _)| volume).find(is_next)
+        let Some(volume) = cluster::volumes_only_on(&response, node).map(|(volume, _)| volume).find(is_next)
         else {
             break;
         };
@@ -103,11 +103,11 @@ async fn wait_for_move(
     cx: &mut Context,
     client: &mut Client,
     name: &str,
-    moving: &[pb::ClusterVolume],
+    moving_volumes: &[pb::ClusterVolume],
 ) -> Result<()> {
     let before = client.services(&[]).await.unwrap_or_default();
     let services =
-        await_arrival(cx, client, moving).await.with_context(|| format!("`{name}` was not moved"))?;
+        await_arrival(cx, client, moving_volumes).await.with_context(|| format!("`{name}` was not moved"))?;
     for (service, status) in decode_all::<_, Service>(before.services)?.iter().zip(before.statuses) {
         let is_standalone = service.spec.task.containers.iter().any(|container| container.options.standalone);
         let was_running = status.desired > 0 && status.running >= status.desired;
@@ -136,9 +136,9 @@ async fn wait_for_move(
 async fn await_arrival(
     cx: &mut Context,
     client: &mut Client,
-    moving: &[pb::ClusterVolume],
+    moving_volumes: &[pb::ClusterVolume],
 ) -> Result<BTreeSet<String>> {
-    let Some(transfer) = moving.first().and_then(|volume| volume.transfer.as_ref()) else {
+    let Some(transfer) = moving_volumes.first().and_then(|volume| volume.transfer.as_ref()) else {
         return Ok(BTreeSet::new());
     };
     let (mut progress, mut last_response_at) = (cx.new_progress(), Instant::now());
@@ -156,16 +156,17 @@ async fn await_arrival(
         let sizes = sizes.map(tonic::Response::into_inner).unwrap_or_default().copies;
         let target = listed.node_names.get(&transfer.target).unwrap_or(&transfer.target);
         let (mut lines, mut services, mut is_done) = (Vec::new(), BTreeSet::new(), true);
-        for begun in moving {
+        for initial in moving_volumes {
             let now =
-                listed.volumes.iter().find(|listed| listed.name == begun.name).context("it was removed")?;
+                listed.volumes.iter().find(|listed| listed.name == initial.name).context("it was removed")?;
             let volume = now.volume.as_ref().context("it was removed")?;
             let incoming = now
                 .copies
                 .iter()
                 .filter_map(|it| it.copy.as_ref())
                 .find(|it| it.generation == transfer.generation);
-            let size = sizes.iter().find(|it| it.name == begun.name && it.generation == transfer.generation);
+            let size =
+                sizes.iter().find(|it| it.name == initial.name && it.generation == transfer.generation);
             let current = volume.transfer.as_ref().filter(|it| it.generation == transfer.generation);
             let has_arrived =
                 volume.aborted != transfer.generation && volume.generation >= transfer.generation;
@@ -191,7 +192,7 @@ async fn await_arrival(
             let is_stored =
                 volume.origin() == pb::VolumeOrigin::Stored || volume.generation > transfer.generation;
             is_done &= current.is_none() && is_stored;
-            lines.push(format!("{} to {target}: {state}", begun.name));
+            lines.push(format!("{} to {target}: {state}", initial.name));
             services.extend(now.services.iter().cloned());
         }
         progress.redraw(&mut cx.err, lines)?;

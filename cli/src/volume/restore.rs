@@ -116,6 +116,9 @@ async fn is_local(client: &mut Client, volume: &str, snapshot: &str) -> Result<b
     if snapshot != LATEST && !snapshot.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(true);
     }
-    let listed = client.local.list_volumes(pb::ListVolumesRequest::default()).await.into_message()?;
-    Ok(listed.volumes.iter().any(|it| it.name == volume && it.snapshots.iter().any(|name| name == snapshot)))
+    let response = client.local.list_volumes(pb::ListVolumesRequest::default()).await.into_message()?;
+    Ok(response
+        .volumes
+        .iter()
+        .any(|it| it.name == volume && it.snapshots.iter().any(|name| name == snapshot)))
 }

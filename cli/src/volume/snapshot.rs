@@ -19,8 +19,8 @@ impl Snapshot {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let Self { volume, snapshot } = self;
         let request = pb::SnapshotVolumeRequest { name: volume.clone(), snapshot: snapshot.clone() };
-        let done = cx.client().await?.local.snapshot_volume(request).await.into_message();
-        done.with_context(|| format!("cannot snapshot `{volume}`"))?;
+        let response = cx.client().await?.local.snapshot_volume(request).await.into_message();
+        response.with_context(|| format!("cannot snapshot `{volume}`"))?;
         writeln!(cx.out, "{snapshot}")?;
         Ok(())
     }

@@ -36,20 +36,20 @@ pub struct Verify {
 impl Verify {
     pub async fn run(self, cx: &mut Context) -> Result<()> {
         let volume = self.volume.clone();
-        let done = self.request(cx).await.with_context(|| format!("cannot verify `{volume}`"))?;
-        let snapshot = describe_snapshot(&done.snapshot.unwrap_or_default());
-        let stream = if done.error.is_empty() { &mut cx.out } else { &mut cx.err };
-        for line in String::from_utf8_lossy(&done.output).lines() {
+        let response = self.request(cx).await.with_context(|| format!("cannot verify `{volume}`"))?;
+        let snapshot = describe_snapshot(&response.snapshot.unwrap_or_default());
+        let stream = if response.error.is_empty() { &mut cx.out } else { &mut cx.err };
+        for line in String::from_utf8_lossy(&response.output).lines() {
             writeln!(stream, "{line}")?;
         }
-        if !done.error.is_empty() {
+        if !response.error.is_empty() {
             return Err(Failure::general(format!(
                 "{volume}: {snapshot} failed verification: {}",
-                done.error
+                response.error
             ))
             .into());
         }
-        Ok(writeln!(cx.out, "Verified {volume} on {} with {snapshot}", done.hostname)?)
+        Ok(writeln!(cx.out, "Verified {volume} on {} with {snapshot}", response.hostname)?)
     }
 
     async fn request(self, cx: &mut Context) -> Result<Done> {

@@ -52,10 +52,11 @@ pub(crate) async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<Tcp
 
 /// Interleaves the addresses by family, starting with the family of the first one.
 fn interleave_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
-    let begins = addresses.first().is_some_and(SocketAddr::is_ipv6);
-    let (ours, others): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|at| at.is_ipv6() == begins);
-    let longest = ours.len().max(others.len());
-    (0..longest).flat_map(|at| [ours.get(at).copied(), others.get(at).copied()]).flatten().collect()
+    let is_ipv6_first = addresses.first().is_some_and(SocketAddr::is_ipv6);
+    let (preferred, fallback): (Vec<_>, Vec<_>) =
+        addresses.into_iter().partition(|at| at.is_ipv6() == is_ipv6_first);
+    let longest = preferred.len().max(fallback.len());
+    (0..longest).flat_map(|at| [preferred.get(at).copied(), fallback.get(at).copied()]).flatten().collect()
 }
 
 async fn connect_first<T, F: Future<Output = io::Result<T>>>(
@@ -67,14 +68,14 @@ async fn connect_first<T, F: Future<Output = io::Result<T>>>(
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the hostname resolves to no address");
     loop {
         in_flight.extend(waiting.next().map(&connect));
-        let more = !waiting.as_slice().is_empty();
+        let has_more = !waiting.as_slice().is_empty();
         tokio::select! {
             result = in_flight.next() => match result {
                 Some(Ok(connection)) => return Ok(connection),
                 Some(Err(error)) => failure = error,
                 None => return Err(failure),
             },
-            () = tokio::time::sleep(ATTEMPT_DELAY), if more => {}
+            () = tokio::time::sleep(ATTEMPT_DELAY), if has_more => {}
         }
     }
 }
@@ -87,13 +88,13 @@ pub(crate) async fn connect_to_proxy(proxy: &Intercept) -> io::Result<TcpStream>
     connect(uri.host().unwrap_or_default().trim_matches(['[', ']']), uri.port_u16().unwrap_or(80)).await
 }
 
-fn proxy_error(proxy: &Intercept, why: &str) -> io::Error {
-    io::Error::other(format!("the proxy {}: {why}", proxy.uri().host().unwrap_or_default()))
+fn proxy_error(proxy: &Intercept, reason: &str) -> io::Error {
+    io::Error::other(format!("the proxy {}: {reason}", proxy.uri().host().unwrap_or_default()))
 }
 
 /// Connects through a proxy, which learns only the host and the port.
 pub(crate) async fn connect_via_proxy(proxy: &Intercept, host: &str, port: u16) -> io::Result<TcpStream> {
-    let broken = |why: &str| proxy_error(proxy, why);
+    let broken = |reason: &str| proxy_error(proxy, reason);
     let mut stream = connect_to_proxy(proxy).await?;
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     let mut request = format!("CONNECT {host}:{port} HTTP/1.1\r\nHost: {host}:{port}\r\n").into_bytes();

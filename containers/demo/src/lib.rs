@@ -261,13 +261,13 @@ async fn serve_http(listener: TcpListener, state: Arc<State>, stop: Cancellation
     accept(listener, stop, move |stream, client| {
         let (state, stop) = (state.clone(), connection_stop.clone());
         async move {
-            let own = stream.local_addr().ok();
+            let local_addr = stream.local_addr().ok();
             let first_request = Arc::new(Notify::new());
             let notifier = first_request.clone();
             let handle = service_fn(move |request| {
                 notifier.notify_one();
                 let state = state.clone();
-                async move { handle(&request, &state, client, own).await }
+                async move { handle(&request, &state, client, local_addr).await }
             });
             let mut http = hyper::server::conn::http1::Builder::new();
             http.timer(TokioTimer::new()).header_read_timeout(Duration::from_secs(60));
@@ -292,7 +292,7 @@ async fn handle(
     request: &Request<Incoming>,
     state: &Arc<State>,
     client: SocketAddr,
-    own: Option<SocketAddr>,
+    local_addr: Option<SocketAddr>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     if state.is_hanging.load(Ordering::Relaxed) {
         return std::future::pending().await;
@@ -317,7 +317,8 @@ async fn handle(
             let accepts = request.headers().get(header::ACCEPT).and_then(|value| value.to_str().ok());
             let wants_json =
                 query("json").is_some() || accepts.is_some_and(|value| value.contains("application/json"));
-            let mut response = identity_response(client.ip(), own.map(|own| own.ip()), wants_json);
+            let mut response =
+                identity_response(client.ip(), local_addr.map(|local_addr| local_addr.ip()), wants_json);
             *response.status_mut() = state.status;
             response
         }
@@ -390,8 +391,8 @@ async fn handle(
             (None, _) => text_response(StatusCode::NOT_FOUND, "there is no --rows\n"),
             (_, Err(_)) => bad("row"),
             (Some(file), Ok(row)) => {
-                let done = if path == "/rows" { std::fs::read_to_string(file) } else { append(file, row) };
-                match done {
+                let result = if path == "/rows" { std::fs::read_to_string(file) } else { append(file, row) };
+                match result {
                     Ok(body) => text_response(StatusCode::OK, &body),
                     Err(error) => text_response(StatusCode::INTERNAL_SERVER_ERROR, &format!("{error}\n")),
                 }
@@ -414,25 +415,25 @@ async fn handle(
 /// Allocates memory and keeps it; all pages are written to, so that they are really in use.
 fn allocate_memory(state: &State, bytes: u64) -> Response<Full<Bytes>> {
     let mut block = Vec::new();
-    let wanted = usize::try_from(bytes).unwrap_or(usize::MAX);
-    if block.try_reserve_exact(wanted).is_err() {
+    let requested_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+    if block.try_reserve_exact(requested_bytes).is_err() {
         return text_response(StatusCode::INSUFFICIENT_STORAGE, "the system does not give that much\n");
     }
-    block.resize(wanted, 1_u8);
+    block.resize(requested_bytes, 1_u8);
     let mut ballast = state.allocated_memory.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     ballast.push(block);
-    let held: usize = ballast.iter().map(Vec::len).sum();
-    text_response(StatusCode::OK, &format!("holding {held} bytes\n"))
+    let allocated_bytes: usize = ballast.iter().map(Vec::len).sum();
+    text_response(StatusCode::OK, &format!("holding {allocated_bytes} bytes\n"))
 }
 
 /// Starts threads that never exit, up to `count` or the system's limit.
 fn start_threads(count: u64) -> Response<Full<Bytes>> {
-    let stay = || {
+    let idle_forever = || {
         loop {
             std::thread::park();
         }
     };
-    let start = |_: &u64| std::thread::Builder::new().stack_size(16 << 10).spawn(stay).is_ok();
+    let start = |_: &u64| std::thread::Builder::new().stack_size(16 << 10).spawn(idle_forever).is_ok();
     let started = (0..count.min(THREADS_MAX)).take_while(start).count();
     text_response(StatusCode::OK, &format!("threads: {started}\n"))
 }
@@ -459,11 +460,11 @@ fn flood_stdout(state: &Arc<State>, bytes: u64) -> Response<Full<Bytes>> {
 }
 
 /// Responds with this task's identity. Values that the orchestrator has not provided are omitted.
-fn identity_response(client: IpAddr, own: Option<IpAddr>, as_json: bool) -> Response<Full<Bytes>> {
+fn identity_response(client: IpAddr, local_ip: Option<IpAddr>, as_json: bool) -> Response<Full<Bytes>> {
     let env = |key: &str| std::env::var(key).ok().filter(|value| !value.is_empty());
     let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let address = env("RSWARM_ADDRESS").or_else(|| own.map(|ip| ip.to_canonical().to_string()));
-    let facts = [
+    let address = env("RSWARM_ADDRESS").or_else(|| local_ip.map(|ip| ip.to_canonical().to_string()));
+    let fields = [
         ("hostname", Some(hostname)),
         ("service", env("RSWARM_SERVICE")),
         ("slot", env("RSWARM_SLOT")),
@@ -474,13 +475,13 @@ fn identity_response(client: IpAddr, own: Option<IpAddr>, as_json: bool) -> Resp
         ("client", Some(client.to_canonical().to_string())),
     ];
     if as_json {
-        let facts: serde_json::Map<_, _> =
-            facts.into_iter().map(|(key, value)| (key.to_owned(), json!(value))).collect();
-        let mut body = serde_json::Value::Object(facts).to_string();
+        let fields: serde_json::Map<_, _> =
+            fields.into_iter().map(|(key, value)| (key.to_owned(), json!(value))).collect();
+        let mut body = serde_json::Value::Object(fields).to_string();
         body.push('\n');
         return build_response(StatusCode::OK, "application/json", body);
     }
-    let lines = facts.into_iter().filter_map(|(key, value)| Some(format!("{key}: {}\n", value?)));
+    let lines = fields.into_iter().filter_map(|(key, value)| Some(format!("{key}: {}\n", value?)));
     text_response(StatusCode::OK, &lines.collect::<String>())
 }
 

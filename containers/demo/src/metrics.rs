@@ -83,15 +83,15 @@ async fn proxy_request(client: &mut TcpStream, socket: &Path, part: &str) -> io:
     let Some(head) = read_headers(client).await? else { return Ok(()) };
     let from = client.peer_addr()?.ip().to_canonical();
     let Some(target) = upstream_path(&head, part, from) else {
-        let why = "only GET /metrics and GET /v1/sd/tasks are answered here\n";
-        return write_response(client, "404 Not Found", why).await;
+        let message = "only GET /metrics and GET /v1/sd/tasks are answered here\n";
+        return write_response(client, "404 Not Found", message).await;
     };
     let accept = accept_header(&head);
     let mut node = match UnixStream::connect(socket).await {
         Ok(node) => node,
         Err(error) => {
-            let why = format!("cannot reach the node at {}: {error}\n", socket.display());
-            return write_response(client, "503 Service Unavailable", &why).await;
+            let message = format!("cannot reach the node at {}: {error}\n", socket.display());
+            return write_response(client, "503 Service Unavailable", &message).await;
         }
     };
     let request =

@@ -22,12 +22,12 @@ pub fn dispatch() -> Option<ExitCode> {
     if args.next()? != COMMAND_NAME {
         return None;
     }
-    let began = boot_time_ns();
+    let started_at = boot_time_ns();
     let Some(directory) = args.next() else {
         eprintln!("usage: rswarm {COMMAND_NAME} DIRECTORY");
         return Some(ExitCode::from(2));
     };
-    if let Err(error) = write(Path::new(&directory), began) {
+    if let Err(error) = write(Path::new(&directory), started_at) {
         eprintln!("Error: cannot write below {}: {error}", directory.display());
         return Some(ExitCode::FAILURE);
     }
@@ -43,9 +43,9 @@ pub fn dispatch() -> Option<ExitCode> {
 }
 
 /// Writes a temporary file and renames it, so that a reader never sees a partial write.
-fn write(directory: &Path, began: u64) -> io::Result<()> {
+fn write(directory: &Path, started_at: u64) -> io::Result<()> {
     let part = directory.join("part");
-    fs::write(&part, began.to_string())?;
+    fs::write(&part, started_at.to_string())?;
     fs::rename(&part, directory.join("began"))
 }
 

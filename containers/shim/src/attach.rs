@@ -52,9 +52,9 @@ impl AttachedClient {
     /// Writes the output that is still pending.
     pub fn flush_pending(&mut self) {
         for stream in [Stream::Stdout, Stream::Stderr] {
-            let rest = mem::take(&mut self.pending_output[stream as usize]);
-            if !rest.is_empty() {
-                self.write(stream, &rest);
+            let pending = mem::take(&mut self.pending_output[stream as usize]);
+            if !pending.is_empty() {
+                self.write(stream, &pending);
             }
         }
     }
@@ -70,13 +70,13 @@ impl AttachedClient {
         let Some(fd) = sink else { return };
         // SAFETY: pointer and length of a live buffer.
         let count = unsafe { libc::write(fd.as_raw_fd(), bytes.as_ptr().cast(), bytes.len()) };
-        let taken = usize::try_from(count).unwrap_or(0);
-        if taken == bytes.len() {
+        let written = usize::try_from(count).unwrap_or(0);
+        if written == bytes.len() {
             return;
         }
         let closed = count < 0 && io::Error::last_os_error().raw_os_error() == Some(libc::EPIPE);
         if self.is_waited_for && !closed {
-            self.pending_output[stream as usize] = bytes[taken..].to_vec();
+            self.pending_output[stream as usize] = bytes[written..].to_vec();
             return;
         }
         *sink = None;
@@ -93,8 +93,8 @@ pub fn broadcast(attachments: &mut [AttachedClient], stream: Stream, bytes: &[u8
 
 /// Removes the clients that were too slow, and returns them.
 pub fn remove_lagging(attachments: &mut Vec<AttachedClient>) -> Vec<RawFd> {
-    let gone =
+    let lagging =
         attachments.iter().filter(|attachment| attachment.is_lagging).map(AttachedClient::client).collect();
     attachments.retain(|attachment| !attachment.is_lagging);
-    gone
+    lagging
 }

@@ -522,15 +522,15 @@ impl Cgroup {
     /// Removes this path from the hierarchies that the shim does not use, but other software may. Cgroups that are in
     /// use are skipped.
     pub fn remove_from_other_hierarchies(&self) {
-        let ours: Vec<&PathBuf> = self.layout.hierarchy_roots().collect();
+        let managed_roots: Vec<&PathBuf> = self.layout.hierarchy_roots().collect();
         let Some(mount) =
-            ours.first().filter(|_| !self.layout.unified_controls).and_then(|root| root.parent())
+            managed_roots.first().filter(|_| !self.layout.unified_controls).and_then(|root| root.parent())
         else {
             return;
         };
         let hierarchies = fs::read_dir(mount).into_iter().flatten().flatten().map(|entry| entry.path());
-        for root in
-            hierarchies.filter(|root| !ours.contains(&root) && filesystem_magic(root) == Some(CGROUP1_MAGIC))
+        for root in hierarchies
+            .filter(|root| !managed_roots.contains(&root) && filesystem_magic(root) == Some(CGROUP1_MAGIC))
         {
             let directory = root.join(&self.path);
             remove_children(&directory);
@@ -575,11 +575,11 @@ impl Cgroup {
 /// Enables the available `controllers` for the children of `directory`. Those that are already enabled are
 /// skipped, because the write would block on every concurrent cgroup creation and removal.
 pub(crate) fn enable_controllers(directory: &Path, controllers: &[&str]) {
-    let listed = |file: &str| fs::read_to_string(directory.join(file)).unwrap_or_default();
-    let (has, passes_on) = (listed("cgroup.controllers"), listed("cgroup.subtree_control"));
-    let among = |list: &str, controller: &str| list.split_whitespace().any(|name| name == controller);
+    let read_list = |file: &str| fs::read_to_string(directory.join(file)).unwrap_or_default();
+    let (available, passes_on) = (read_list("cgroup.controllers"), read_list("cgroup.subtree_control"));
+    let contains = |list: &str, controller: &str| list.split_whitespace().any(|name| name == controller);
     for controller in controllers {
-        if among(&has, controller) && !among(&passes_on, controller) {
+        if contains(&available, controller) && !contains(&passes_on, controller) {
             // If a controller cannot be enabled, setting a limit later fails with an error.
             let _ = fs::write(directory.join("cgroup.subtree_control"), format!("+{controller}"));
         }
@@ -590,8 +590,8 @@ pub(crate) fn enable_controllers(directory: &Path, controllers: &[&str]) {
 fn read_pids_recursive(directory: &Path) -> Vec<i32> {
     let text = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
     // A process of another pid namespace is listed as 0.
-    let own = text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0);
-    own.chain(child_cgroups(directory).iter().flat_map(|part| read_pids_recursive(part))).collect()
+    let direct_pids = text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0);
+    direct_pids.chain(child_cgroups(directory).iter().flat_map(|part| read_pids_recursive(part))).collect()
 }
 
 /// The child cgroups of a cgroup.
@@ -606,12 +606,12 @@ fn child_cgroups(directory: &Path) -> Vec<PathBuf> {
 /// Removes the child cgroups. Returns `true` if there were any and all were removed.
 fn remove_children(directory: &Path) -> bool {
     let parts = child_cgroups(directory);
-    let mut gone = !parts.is_empty();
+    let mut all_removed = !parts.is_empty();
     for part in parts {
         remove_children(&part);
-        gone &= fs::remove_dir(&part).is_ok();
+        all_removed &= fs::remove_dir(&part).is_ok();
     }
-    gone
+    all_removed
 }
 
 fn make_directory(path: &Path) -> io::Result<()> {
@@ -634,8 +634,8 @@ fn explain_memory_error(error: io::Error, limits: &Limits) -> io::Error {
     }
 }
 
-fn with_path_context(path: &Path, what: &str, error: io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{what} {}: {error}", path.display()))
+fn with_path_context(path: &Path, action: &str, error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{action} {}: {error}", path.display()))
 }
 
 fn parse_number(text: &str) -> Option<u64> {

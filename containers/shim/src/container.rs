@@ -66,8 +66,9 @@ fn spawn(bundle: &Bundle, users: Option<&UserNamespace>, stdio: [RawFd; 3]) -> R
             // Close the shim's end of the channel, or this child would not notice if the shim died.
             drop(errors);
             process::report_and_exit(&child_errors, || {
-                let entered = cgroup.map_or(Ok(()), |cgroup| cgroup.add_current_process(unified.is_some()));
-                entered.map_err(|error| StartFailure::setup_error(error.to_string()))?;
+                let cgroup_result =
+                    cgroup.map_or(Ok(()), |cgroup| cgroup.add_current_process(unified.is_some()));
+                cgroup_result.map_err(|error| StartFailure::setup_error(error.to_string()))?;
                 exec_container(bundle, users, &namespaces, stdio, &child_errors)
             })
         }

@@ -38,8 +38,9 @@ impl PendingExec {
                 let cloned = innermost.is_some();
                 process::report_and_exit(&child_reports, || {
                     let enter_cgroup = |cgroup: &&Cgroup| cgroup.add_current_process(cloned);
-                    let entered = exit_with_shim().map(|()| cgroups.iter().try_for_each(enter_cgroup))?;
-                    entered.map_err(|error| StartFailure::setup_error(error.to_string()))?;
+                    let cgroup_result =
+                        exit_with_shim().map(|()| cgroups.iter().try_for_each(enter_cgroup))?;
+                    cgroup_result.map_err(|error| StartFailure::setup_error(error.to_string()))?;
                     enter_container(target, program, &child_reports)
                 })
             }

@@ -107,9 +107,9 @@ impl ExecTable {
 
     /// The time of the next timeout or sweep.
     pub fn deadline(&self) -> Option<Instant> {
-        let all = self.running.values().chain(self.starting.iter().map(|(_, exec)| exec));
-        let timeouts = all.filter_map(|exec| exec.deadline);
-        let sweeping = self.leftover_cgroups.iter().any(|left| left.killing_until.is_some());
+        let sessions = self.running.values().chain(self.starting.iter().map(|(_, exec)| exec));
+        let timeouts = sessions.filter_map(|exec| exec.deadline);
+        let sweeping = self.leftover_cgroups.iter().any(|leftover| leftover.killing_until.is_some());
         timeouts.chain(sweeping.then(|| Instant::now() + SWEEP_INTERVAL)).min()
     }
 
@@ -132,7 +132,7 @@ impl ExecTable {
         for entry in exec.env {
             // If two variables have the same name, most applications use the first.
             let name = entry.split('=').next();
-            process.env.retain(|known| known.split('=').next() != name);
+            process.env.retain(|existing| existing.split('=').next() != name);
             process.env.push(entry);
         }
         if let Some(workdir) = exec.workdir {
@@ -156,7 +156,7 @@ impl ExecTable {
             container.map(|cgroup| cgroup.create_child(&format!("exec-{}", self.started_count))).transpose();
         let cgroup = part.map_err(|error| StartFailure::setup_error(error.to_string()))?.flatten();
         let cgroups: Vec<&Cgroup> = container.into_iter().chain(&cgroup).collect();
-        let begun = PendingExec::spawn(target, &cgroups, &program);
+        let spawned = PendingExec::spawn(target, &cgroups, &program);
         let deadline = exec.timeout_ms.map(|timeout| Instant::now() + Duration::from_millis(timeout));
         let (client, contained) = (Some(client), exec.contained);
         let execution = ExecSession {
@@ -167,7 +167,7 @@ impl ExecTable {
             kills_descendants: contained,
             cgroup,
         };
-        match begun {
+        match spawned {
             Ok(pending_exec) => self.starting.push((pending_exec, execution)),
             Err(failure) => {
                 self.leftover_cgroups.extend(execution.into_leftover_cgroup());
@@ -243,12 +243,12 @@ impl ExecTable {
     /// Kills processes that have exceeded their timeout.
     pub fn enforce_timeouts(&mut self) -> Vec<Response> {
         let now = Instant::now();
-        let over = |exec: &ExecSession| exec.deadline.is_some_and(|deadline| deadline <= now);
-        for (pid, exec) in self.running.iter_mut().filter(|(_, exec)| over(exec)) {
+        let is_expired = |exec: &ExecSession| exec.deadline.is_some_and(|deadline| deadline <= now);
+        for (pid, exec) in self.running.iter_mut().filter(|(_, exec)| is_expired(exec)) {
             exec.terminate(*pid);
         }
         let mut responses = Vec::new();
-        for exec in self.abort(over) {
+        for exec in self.abort(is_expired) {
             let message = "timed out starting the process".into();
             responses.extend(exec.build_response(Reply::Failed { code: 125, message }, None));
             self.leftover_cgroups.extend(exec.into_leftover_cgroup());
@@ -256,30 +256,30 @@ impl ExecTable {
         responses
     }
 
-    /// Aborts the pending starts that `which` selects.
-    fn abort(&mut self, which: impl Fn(&ExecSession) -> bool) -> Vec<ExecSession> {
-        let (gone, remaining) =
-            std::mem::take(&mut self.starting).into_iter().partition(|(_, exec)| which(exec));
+    /// Aborts the pending starts that `predicate` selects.
+    fn abort(&mut self, predicate: impl Fn(&ExecSession) -> bool) -> Vec<ExecSession> {
+        let (aborted, remaining) =
+            std::mem::take(&mut self.starting).into_iter().partition(|(_, exec)| predicate(exec));
         self.starting = remaining;
-        let gone: Vec<(PendingExec, ExecSession)> = gone;
+        let aborted: Vec<(PendingExec, ExecSession)> = aborted;
         let given_up = |(pending_exec, mut exec): (PendingExec, ExecSession)| {
             pending_exec.abort();
             exec.timed_out = true;
             exec
         };
-        gone.into_iter().map(given_up).collect()
+        aborted.into_iter().map(given_up).collect()
     }
 
     /// Removes the cgroups of exited processes. If a process was not `contained`, its descendants are allowed to keep
     /// running in its cgroup.
     pub fn remove_leftover_cgroups(&mut self) {
         let now = Instant::now();
-        self.leftover_cgroups.retain_mut(|left| {
-            if left.killing_until.is_some() {
-                left.cgroup.kill();
+        self.leftover_cgroups.retain_mut(|leftover| {
+            if leftover.killing_until.is_some() {
+                leftover.cgroup.kill();
             }
-            left.killing_until = left.killing_until.filter(|until| *until > now);
-            left.cgroup.remove(Duration::ZERO).is_err()
+            leftover.killing_until = leftover.killing_until.filter(|until| *until > now);
+            leftover.cgroup.remove(Duration::ZERO).is_err()
         });
     }
 

@@ -19,15 +19,15 @@ impl KillGuard {
     /// Starts the guard process for a container. It inherits the shim's stdin, which is the lock file, so the lock
     /// stays held until the container is dead.
     pub fn spawn(container: &Child, cgroup: Option<&Cgroup>) -> Result<Self> {
-        let (held, hold) = sys::pipe()?;
+        let (read_end, write_end) = sys::pipe()?;
         match sys::clone_process(0, None)? {
             ForkResult::Child => {
-                sys::close_all_but(&[0, held.as_raw_fd(), container.pidfd.as_raw_fd()]);
+                sys::close_all_but(&[0, read_end.as_raw_fd(), container.pidfd.as_raw_fd()]);
                 let mut byte = [0_u8; 1];
                 // SAFETY: the name outlives the call; the buffer holds the one requested byte, which is never sent.
                 unsafe {
                     libc::prctl(libc::PR_SET_NAME, c"rswarm-guard".as_ptr());
-                    while libc::read(held.as_raw_fd(), byte.as_mut_ptr().cast(), 1) < 0 {}
+                    while libc::read(read_end.as_raw_fd(), byte.as_mut_ptr().cast(), 1) < 0 {}
                 }
                 let _ = sys::pidfd_signal(&container.pidfd, libc::SIGKILL);
                 if let Some(cgroup) = cgroup {
@@ -36,7 +36,7 @@ impl KillGuard {
                 // SAFETY: exits without running the shim's exit handlers or destructors.
                 unsafe { libc::_exit(0) }
             }
-            ForkResult::Parent(child) => Ok(Self { child, _hold: hold }),
+            ForkResult::Parent(child) => Ok(Self { child, _hold: write_end }),
         }
     }
 }

@@ -75,8 +75,8 @@ impl CgroupLayout {
         if self.controllers.iter().any(|(name, _)| name == CONTROLLER) {
             return Some(CONTROLLER);
         }
-        let listed = fs::read_to_string(self.unified.as_ref()?.join("cgroup.controllers")).ok()?;
-        listed.split_whitespace().any(|name| name == CONTROLLER).then_some("")
+        let controllers = fs::read_to_string(self.unified.as_ref()?.join("cgroup.controllers")).ok()?;
+        controllers.split_whitespace().any(|name| name == CONTROLLER).then_some("")
     }
 }
 
@@ -115,10 +115,10 @@ impl Cgroup {
     pub fn clear_stale_huge_page_limits(&self, limits: &Limits) {
         let Some(controller) = self.layout.hugetlb_hierarchy() else { return };
         for size in supported_sizes().into_iter().filter(|size| !limits.huge_pages.contains_key(size)) {
-            let none = if controller.is_empty() { "max" } else { "-1" };
+            let unlimited = if controller.is_empty() { "max" } else { "-1" };
             let (max, reserved) = limit_file_names(controller, &name(size));
             for file in [max, reserved] {
-                let _ = self.set(controller, &file, none, false);
+                let _ = self.set(controller, &file, unlimited, false);
             }
         }
     }

@@ -11,10 +11,10 @@ pub fn fork_and_supervise() -> Result<()> {
     hide_arguments();
     // SAFETY: the calls affect only this single-threaded process; the sets and the status are valid for writing.
     unsafe {
-        let (mut all, mut before): (libc::sigset_t, libc::sigset_t) = (mem::zeroed(), mem::zeroed());
-        libc::sigfillset(&raw mut all);
+        let (mut all_signals, mut before): (libc::sigset_t, libc::sigset_t) = (mem::zeroed(), mem::zeroed());
+        libc::sigfillset(&raw mut all_signals);
         // From here on, no signal to PID 1 is lost.
-        check(libc::sigprocmask(libc::SIG_SETMASK, &raw const all, &raw mut before), "sigprocmask")?;
+        check(libc::sigprocmask(libc::SIG_SETMASK, &raw const all_signals, &raw mut before), "sigprocmask")?;
         match check(libc::fork(), "fork from the init")? as i32 {
             0 => {
                 // Terminal-generated signals, such as Ctrl-C, go to the main process instead of init.
@@ -25,7 +25,7 @@ pub fn fork_and_supervise() -> Result<()> {
                 libc::sigprocmask(libc::SIG_SETMASK, &raw const before, ptr::null_mut());
                 Ok(())
             }
-            child_pid => supervise_child(child_pid, &all),
+            child_pid => supervise_child(child_pid, &all_signals),
         }
     }
 }

@@ -114,9 +114,9 @@ fn reset_internal_signals() {
     // The default action, no flags and an empty mask, in the kernel's layout on any architecture.
     let default = [0_u64; 4];
     for signal in [32, 33] {
-        let none = ptr::null_mut::<u64>();
+        let null = ptr::null_mut::<u64>();
         // SAFETY: the structure has the kernel's size and outlives the call; 8 is the size of its signal set.
-        unsafe { libc::syscall(libc::SYS_rt_sigaction, signal, default.as_ptr(), none, 8_usize) };
+        unsafe { libc::syscall(libc::SYS_rt_sigaction, signal, default.as_ptr(), null, 8_usize) };
     }
 }
 

@@ -25,22 +25,22 @@ pub struct HostFacts<'a> {
 }
 
 /// Completes the specification for an external runtime, which applies no defaults.
-pub fn adapt_spec(mut spec: Value, facts: &HostFacts<'_>) -> Value {
-    spec["root"]["path"] = json!(facts.root);
-    adapt_process(&mut spec["process"], facts);
+pub fn adapt_spec(mut spec: Value, host_facts: &HostFacts<'_>) -> Value {
+    spec["root"]["path"] = json!(host_facts.root);
+    adapt_process(&mut spec["process"], host_facts);
     // The shim applies resource limits itself, at startup and on each update. The device list is left to the runtime,
     // because it never changes.
     if let Value::Object(resources) = &mut spec["linux"]["resources"] {
         resources.retain(|name, _| name == "devices");
     }
     if let Value::Object(sysctls) = &mut spec["linux"]["sysctl"] {
-        sysctls.retain(|name, _| !DEFAULT_SYSCTLS.contains(&name.as_str()) || (facts.has_sysctl)(name));
+        sysctls.retain(|name, _| !DEFAULT_SYSCTLS.contains(&name.as_str()) || (host_facts.has_sysctl)(name));
     }
     spec
 }
 
-fn adapt_process(process: &mut Value, facts: &HostFacts<'_>) {
-    let user = facts.user;
+fn adapt_process(process: &mut Value, host_facts: &HostFacts<'_>) {
+    let user = host_facts.user;
     process["user"] =
         json!({"uid": user.uid, "gid": user.gid, "additionalGids": user.groups, "umask": 0o022});
     if user.uid != 0 {
@@ -54,7 +54,7 @@ fn adapt_process(process: &mut Value, facts: &HostFacts<'_>) {
     {
         env.push(json!(format!("HOME={}", user.home_dir)));
     }
-    if facts.may_raise {
+    if host_facts.may_raise {
         return;
     }
     // External runtimes fail to start the container if an rlimit cannot be set.
@@ -62,10 +62,10 @@ fn adapt_process(process: &mut Value, facts: &HostFacts<'_>) {
         limits
             .iter_mut()
             .filter_map(Value::as_object_mut)
-            .for_each(|limit| clamp_rlimit(limit, facts.hard_limit));
+            .for_each(|limit| clamp_rlimit(limit, host_facts.hard_limit));
     }
-    if process["oomScoreAdj"].as_i64().is_some_and(|wanted| wanted < facts.oom_score_adj.into()) {
-        process["oomScoreAdj"] = json!(facts.oom_score_adj);
+    if process["oomScoreAdj"].as_i64().is_some_and(|requested| requested < host_facts.oom_score_adj.into()) {
+        process["oomScoreAdj"] = json!(host_facts.oom_score_adj);
     }
 }
 
@@ -73,7 +73,7 @@ fn adapt_process(process: &mut Value, facts: &HostFacts<'_>) {
 fn clamp_rlimit(limit: &mut Map<String, Value>, ceiling: &dyn Fn(&str) -> Option<u64>) {
     let Some(max) = limit.get("type").and_then(Value::as_str).and_then(ceiling) else { return };
     for side in ["soft", "hard"] {
-        if limit.get(side).and_then(Value::as_u64).is_some_and(|wanted| wanted > max) {
+        if limit.get(side).and_then(Value::as_u64).is_some_and(|requested| requested > max) {
             limit.insert(side.into(), json!(max));
         }
     }

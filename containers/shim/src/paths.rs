@@ -25,7 +25,7 @@ fn create_path_with_links(root: &OwnedFd, path: &str, directory: bool, links: us
     let mut parent = open("/")?;
     for (index, name) in names.iter().enumerate() {
         current_path.push_str(name);
-        let found = match open(&current_path) {
+        let opened = match open(&current_path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let is_last = index + 1 == names.len();
                 match read_symlink(&parent, name)? {
@@ -42,7 +42,7 @@ fn create_path_with_links(root: &OwnedFd, path: &str, directory: bool, links: us
             }
             other => other?,
         };
-        parent = found;
+        parent = opened;
         current_path.push('/');
     }
     Ok(parent)

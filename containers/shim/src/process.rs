@@ -152,9 +152,9 @@ pub fn exec_program(program: &ProcessLaunch<'_>) -> Result<()> {
         for signal in 1..=64 {
             libc::signal(signal, libc::SIG_DFL);
         }
-        let mut none: libc::sigset_t = mem::zeroed();
-        libc::sigemptyset(&raw mut none);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const none, ptr::null_mut());
+        let mut empty_set: libc::sigset_t = mem::zeroed();
+        libc::sigemptyset(&raw mut empty_set);
+        libc::sigprocmask(libc::SIG_SETMASK, &raw const empty_set, ptr::null_mut());
     }
     load_filters(process.no_new_privileges)?;
     if program.init {
@@ -193,9 +193,9 @@ fn take_stdio(program: &ProcessLaunch<'_>, user: &User) -> Result<()> {
     unsafe {
         for stream in 0..3 {
             let mut status: libc::stat = mem::zeroed();
-            let known = libc::fstat(stream, &raw mut status) == 0;
+            let has_status = libc::fstat(stream, &raw mut status) == 0;
             // Applications that reopen `/dev/stdout` need permission for it, whichever user they run as.
-            if program.is_main_process && known && status.st_mode & libc::S_IFMT == libc::S_IFIFO {
+            if program.is_main_process && has_status && status.st_mode & libc::S_IFMT == libc::S_IFIFO {
                 let _ = libc::fchown(stream, uid, gid);
             }
             if program.tty_size.is_some() {
@@ -326,7 +326,7 @@ fn switch_user(
 fn capability_mask(names: &[String]) -> Result<u64> {
     names.iter().try_fold(0, |mask, name| {
         let bare = name.strip_prefix("CAP_").unwrap_or(name);
-        let number = ALL_CAPABILITIES.iter().position(|known| *known == bare);
+        let number = ALL_CAPABILITIES.iter().position(|capability| *capability == bare);
         number
             .map(|number| mask | 1 << number)
             .ok_or_else(|| StartFailure::setup_error(format!("unknown capability {name}")))
@@ -392,8 +392,8 @@ impl PreparedCommand {
         }
     }
 
-    fn exec_failure(&self, code: i32, why: &str) -> StartFailure {
-        StartFailure { code, message: format!("exec {:?}: {why}", self.name) }
+    fn exec_failure(&self, code: i32, reason: &str) -> StartFailure {
+        StartFailure { code, message: format!("exec {:?}: {reason}", self.name) }
     }
 }
 
@@ -412,8 +412,8 @@ impl User {
     pub fn find(root: &Path, text: &str, groups: &[String]) -> Result<Self> {
         let group = read_small_file(root, "/etc/group");
         let mut user = Self::find_in(text, &read_small_file(root, "/etc/passwd"), &group)?;
-        for wanted in groups {
-            let gid = resolve_gid(wanted, &group)?;
+        for requested_group in groups {
+            let gid = resolve_gid(requested_group, &group)?;
             if !user.groups.contains(&gid) {
                 user.groups.push(gid);
             }
@@ -487,12 +487,14 @@ impl User {
 }
 
 /// The id of a group given by name or number.
-fn resolve_gid(wanted: &str, group: &str) -> Result<u32> {
+fn resolve_gid(name_or_id: &str, group: &str) -> Result<u32> {
     // name:password:gid:members
     let mut groups = group.lines().map(|line| line.split(':').collect::<Vec<_>>());
-    let named = groups.find(|fields| fields.len() >= 3 && fields[0] == wanted);
-    let gid = named.and_then(|fields| fields[2].parse().ok()).or(wanted.parse().ok());
-    gid.ok_or_else(|| StartFailure::setup_error(format!("group {wanted:?} is not in the image's /etc/group")))
+    let by_name = groups.find(|fields| fields.len() >= 3 && fields[0] == name_or_id);
+    let gid = by_name.and_then(|fields| fields[2].parse().ok()).or(name_or_id.parse().ok());
+    gid.ok_or_else(|| {
+        StartFailure::setup_error(format!("group {name_or_id:?} is not in the image's /etc/group"))
+    })
 }
 
 /// The first megabyte of a regular file; empty if there is no such file.

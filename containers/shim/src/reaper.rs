@@ -16,15 +16,15 @@ pub fn fork_and_supervise() {
     crate::init::hide_arguments();
     // SAFETY: the calls affect only this single-threaded process; the sets are valid for writing.
     unsafe {
-        let (mut all, mut before): (libc::sigset_t, libc::sigset_t) = (mem::zeroed(), mem::zeroed());
-        libc::sigfillset(&raw mut all);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const all, &raw mut before);
+        let (mut all_signals, mut before): (libc::sigset_t, libc::sigset_t) = (mem::zeroed(), mem::zeroed());
+        libc::sigfillset(&raw mut all_signals);
+        libc::sigprocmask(libc::SIG_SETMASK, &raw const all_signals, &raw mut before);
         libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1);
         let child_pid = libc::fork();
         if child_pid > 0 {
             // Both parent and child set the process group, so that it exists no matter which runs first.
             libc::setpgid(child_pid, child_pid);
-            supervise(child_pid, &all);
+            supervise(child_pid, &all_signals);
         }
         libc::setpgid(0, 0);
         libc::sigprocmask(libc::SIG_SETMASK, &raw const before, ptr::null_mut());
@@ -78,9 +78,8 @@ fn kill_children() {
         usize::try_from(length).unwrap_or(0)
     };
     // Each complete number is followed by a space.
-    let numbers = str::from_utf8(&list[..length]).unwrap_or_default().split_inclusive(' ');
-    for pid in
-        numbers.filter_map(|number| number.strip_suffix(' ')?.parse::<i32>().ok()).filter(|pid| *pid > 1)
+    let pids = str::from_utf8(&list[..length]).unwrap_or_default().split_inclusive(' ');
+    for pid in pids.filter_map(|number| number.strip_suffix(' ')?.parse::<i32>().ok()).filter(|pid| *pid > 1)
     {
         // SAFETY: signals a child that has not been reaped, so its PID cannot have been reused.
         unsafe { libc::kill(pid, libc::SIGKILL) };

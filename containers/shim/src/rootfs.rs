@@ -113,19 +113,20 @@ fn pivot_into(mount_point: &Path) -> Result<()> {
 /// Clones the bind mounts with `rshared` or `rslave` propagation, by destination. This must happen before this
 /// process's own mounts become private.
 fn clone_propagating_mounts(bundle: &Bundle) -> Result<BTreeMap<String, OwnedFd>> {
-    let mut found = BTreeMap::new();
+    let mut clones = BTreeMap::new();
     for mount in &bundle.spec.mounts {
-        let has = |name: &str| mount.options.iter().any(|option| option == name);
-        let Some(source) = mount.source.as_ref().filter(|_| has("rslave") || has("rshared")) else {
+        let has_option = |name: &str| mount.options.iter().any(|option| option == name);
+        let Some(source) = mount.source.as_ref().filter(|_| has_option("rslave") || has_option("rshared"))
+        else {
             continue;
         };
         let tree = clone_source(source, bundle.launch_options.subpaths.get(&mount.destination), true)?;
-        if has("rslave") {
+        if has_option("rslave") {
             sys::make_slave(&tree)?;
         }
-        found.insert(mount.destination.clone(), tree);
+        clones.insert(mount.destination.clone(), tree);
     }
-    Ok(found)
+    Ok(clones)
 }
 
 /// Creates a detached mount for an entry of the specification. `copied` is its source, if that is already open.
@@ -192,7 +193,7 @@ fn create_detached_mount(
 /// Splits `options` into mount attribute flags and file-system-specific options.
 fn split_mount_options(options: &[String]) -> (u64, Vec<(&str, Option<&str>)>) {
     let mut attributes = 0;
-    let mut rest = Vec::new();
+    let mut other_options = Vec::new();
     for option in options {
         match option.as_str() {
             "ro" => attributes |= MOUNT_RDONLY,
@@ -201,13 +202,13 @@ fn split_mount_options(options: &[String]) -> (u64, Vec<(&str, Option<&str>)>) {
             "noexec" => attributes |= MOUNT_NOEXEC,
             "bind" | "rbind" | "rw" | "private" | "rprivate" | "rslave" | "rshared" | "relatime"
             | "strictatime" | "suid" | "dev" | "exec" => {}
-            other => rest.push(match other.split_once('=') {
+            other => other_options.push(match other.split_once('=') {
                 Some((key, value)) => (key, Some(value)),
                 None => (other, None),
             }),
         }
     }
-    (attributes, rest)
+    (attributes, other_options)
 }
 
 /// Mounts for the container's own cgroup, so that applications can read their limits. They are read-only unless the
@@ -232,8 +233,8 @@ fn cgroup_mounts(mount: &Mount, bundle: &Bundle) -> Result<Vec<(String, OwnedFd)
             unsafe { libc::mkdirat(directory.as_raw_fd(), name.as_ptr(), 0o755) },
             "create a cgroup directory",
         )?;
-        let own = hierarchy.join(&cgroup.path);
-        let tree = sys::open_tree(libc::AT_FDCWD, &own.to_string_lossy(), false)?;
+        let cgroup_dir = hierarchy.join(&cgroup.path);
+        let tree = sys::open_tree(libc::AT_FDCWD, &cgroup_dir.to_string_lossy(), false)?;
         sys::set_attributes(&tree, attributes, false)?;
         controllers.push((format!("{destination}/{controller}"), tree));
     }
@@ -299,10 +300,10 @@ fn make_device(root: &OwnedFd, device: &DeviceNode) -> Result<()> {
         let error = io::Error::last_os_error();
         let mut present: libc::stat = std::mem::zeroed();
         let flags = libc::AT_SYMLINK_NOFOLLOW;
-        let known = libc::fstatat(parent.as_raw_fd(), name.as_ptr(), &raw mut present, flags) == 0;
+        let exists = libc::fstatat(parent.as_raw_fd(), name.as_ptr(), &raw mut present, flags) == 0;
         // The default devices already exist in every container.
-        let same = known && present.st_rdev == number && present.st_mode & libc::S_IFMT == format;
-        if same { Ok(()) } else { Err(failed(&error)) }
+        let is_same_device = exists && present.st_rdev == number && present.st_mode & libc::S_IFMT == format;
+        if is_same_device { Ok(()) } else { Err(failed(&error)) }
     }
 }
 

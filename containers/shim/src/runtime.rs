@@ -89,7 +89,7 @@ impl<'a> OciRuntime<'a> {
             self.bundle.launch_options.tty.map(|size| self.listen().map(|at| (at, size))).transpose()?;
         self.create(stdio, console.is_some())?;
         let child = self.main_process()?;
-        let go = || -> Result<(Option<OwnedFd>, KillGuard)> {
+        let start_container = || -> Result<(Option<OwnedFd>, KillGuard)> {
             let terminal = console.map(|(listener, size)| receive_terminal(&listener, size)).transpose()?;
             if let Some(cgroup) = cgroup {
                 // Add the process ourselves, because the runtime may have skipped some cgroup hierarchies.
@@ -99,7 +99,7 @@ impl<'a> OciRuntime<'a> {
             self.run(&["start", &self.bundle.launch_options.id])?;
             Ok((terminal, guard))
         };
-        match go() {
+        match start_container() {
             Ok((terminal, guard)) => {
                 Ok(StartedContainer { child, pty_master: terminal, kill_guard: Some(guard) })
             }
@@ -160,9 +160,9 @@ impl<'a> OciRuntime<'a> {
         let _ = fs::remove_file(&log);
         let (state, log_name) =
             (self.state_dir.join(STATE_DIR).display().to_string(), log.display().to_string());
-        let own = ["--root", &state, "--log", &log_name, "--log-format", "json"];
+        let global_args = ["--root", &state, "--log", &log_name, "--log-format", "json"];
         let program = c_path(self.path)?;
-        let args = own.iter().chain(arguments).map(c_string).collect::<Result<Vec<_>>>()?;
+        let args = global_args.iter().chain(arguments).map(c_string).collect::<Result<Vec<_>>>()?;
         let (reports, child_reports) = sys::message_pair()?;
         let child = match sys::clone_process(0, None)? {
             ForkResult::Child => {
@@ -222,8 +222,8 @@ impl<'a> OciRuntime<'a> {
             let pidfd = check(libc::syscall(libc::SYS_pidfd_open, pid, 0), "open the container's process")?;
             let pidfd = <OwnedFd as std::os::fd::FromRawFd>::from_raw_fd(pidfd as RawFd);
             // A child's PID cannot be reused until it is reaped.
-            let ours = libc::waitpid(pid, ptr::null_mut(), libc::WNOHANG | libc::__WALL);
-            match ours {
+            let wait_result = libc::waitpid(pid, ptr::null_mut(), libc::WNOHANG | libc::__WALL);
+            match wait_result {
                 0 => Ok(Child { pid, pidfd }),
                 _ => Err(StartFailure::setup_error(format!(
                     "{}: process {pid} exited immediately, or is not a child of the shim",
@@ -234,12 +234,13 @@ impl<'a> OciRuntime<'a> {
     }
 
     fn write_spec(&self, root: &Path) -> Result<()> {
-        let ours = self.bundle.directory.join(CONFIG_FILE);
-        let mut spec: Value = fs::read(&ours)
-            .map_err(|error| StartFailure::from_io(format_args!("read {}", ours.display()), &error))
+        let bundle_config = self.bundle.directory.join(CONFIG_FILE);
+        let mut spec: Value = fs::read(&bundle_config)
+            .map_err(|error| StartFailure::from_io(format_args!("read {}", bundle_config.display()), &error))
             .and_then(|bytes| {
-                serde_json::from_slice(&bytes)
-                    .map_err(|error| StartFailure::setup_error(format!("{}: {error}", ours.display())))
+                serde_json::from_slice(&bytes).map_err(|error| {
+                    StartFailure::setup_error(format!("{}: {error}", bundle_config.display()))
+                })
             })?;
         let launch = &self.bundle.launch_options;
         if launch.run_as_non_root {
@@ -258,7 +259,7 @@ impl<'a> OciRuntime<'a> {
             spec["mounts"][index]["source"] = self.state_dir.join(name).to_string_lossy().into();
         }
         let adjustment = fs::read_to_string("/proc/self/oom_score_adj").unwrap_or_default();
-        let facts = HostFacts {
+        let host_facts = HostFacts {
             root,
             user: &User::find(root, &launch.user, &launch.groups)?,
             may_raise: can_raise_rlimits(),
@@ -267,7 +268,7 @@ impl<'a> OciRuntime<'a> {
             has_sysctl: &|name| Path::new("/proc/sys").join(name.replace('.', "/")).exists(),
         };
         let path = self.state_dir.join(CONFIG_FILE);
-        let bytes = serde_json::to_vec(&oci::adapt_spec(spec, &facts)).unwrap_or_default();
+        let bytes = serde_json::to_vec(&oci::adapt_spec(spec, &host_facts)).unwrap_or_default();
         // The variables may contain secrets.
         let file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
         file.and_then(|mut file| file.write_all(&bytes))
@@ -294,9 +295,9 @@ fn exec_runtime(program: &CString, args: &[CString], stdio: [RawFd; 3]) -> Resul
         check(libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL), "PR_SET_PDEATHSIG")?;
         process::redirect_stdio(stdio)?;
         libc::signal(libc::SIGPIPE, libc::SIG_DFL);
-        let mut none: libc::sigset_t = mem::zeroed();
-        libc::sigemptyset(&raw mut none);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const none, ptr::null_mut());
+        let mut empty_set: libc::sigset_t = mem::zeroed();
+        libc::sigemptyset(&raw mut empty_set);
+        libc::sigprocmask(libc::SIG_SETMASK, &raw const empty_set, ptr::null_mut());
         let closed = libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, libc::CLOSE_RANGE_CLOEXEC);
         check(closed, "close_range")?;
         libc::execve(program.as_ptr(), argv.as_ptr(), env.as_ptr());
@@ -307,9 +308,9 @@ fn exec_runtime(program: &CString, args: &[CString], stdio: [RawFd; 3]) -> Resul
 /// Waits for a child to exit. Returns `None` if it is still running at `deadline`.
 fn wait(child: &Child, deadline: Instant) -> Option<i32> {
     loop {
-        let left = deadline.saturating_duration_since(Instant::now());
+        let remaining = deadline.saturating_duration_since(Instant::now());
         let mut entry = libc::pollfd { fd: child.pidfd.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-        let timeout_ms = i32::try_from(left.as_millis()).unwrap_or(i32::MAX);
+        let timeout_ms = i32::try_from(remaining.as_millis()).unwrap_or(i32::MAX);
         let mut status = 0;
         // SAFETY: one entry that outlives the call; a status that is valid for writing.
         unsafe {
@@ -318,7 +319,7 @@ fn wait(child: &Child, deadline: Instant) -> Option<i32> {
                 return Some(status);
             }
         }
-        if left.is_zero() {
+        if remaining.is_zero() {
             return None;
         }
     }

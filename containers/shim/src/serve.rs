@@ -137,9 +137,13 @@ impl<'a> Shim<'a> {
                 self.attached_clients.iter().flat_map(AttachedClient::blocked_fds).collect();
             let is_read = !self.is_output_paused();
             let outputs = self.outputs.iter().filter(|_| is_read).map(|(_, fd)| fd.as_raw_fd());
-            let own = self.execs.status_fds().chain(self.cgroup_queue.completion_fd());
-            let watched: Vec<RawFd> =
-                fixed.into_iter().chain(outputs).chain(own).chain(self.clients.keys().copied()).collect();
+            let internal_fds = self.execs.status_fds().chain(self.cgroup_queue.completion_fd());
+            let watched: Vec<RawFd> = fixed
+                .into_iter()
+                .chain(outputs)
+                .chain(internal_fds)
+                .chain(self.clients.keys().copied())
+                .collect();
             let ready = poll(&watched, &full, self.deadline());
             if ready.iter().any(|fd| full.contains(fd)) {
                 self.attached_clients.iter_mut().for_each(AttachedClient::flush_pending);
@@ -151,8 +155,8 @@ impl<'a> Shim<'a> {
             let received = self.execs.receive(&ready);
             self.respond_all(received);
             self.run_cgroup_queue(&ready);
-            let over = self.execs.enforce_timeouts();
-            self.respond_all(over);
+            let timed_out = self.execs.enforce_timeouts();
+            self.respond_all(timed_out);
             self.enforce_lease();
             if self.kill_at.take_if(|at| *at <= Instant::now()).is_some() {
                 self.kill_all();
@@ -206,8 +210,15 @@ impl<'a> Shim<'a> {
         let lease =
             lease.map(|until| Instant::now() + Duration::from_millis(until.saturating_sub(boot_time_ms())));
         let awaited = self.attach_deadline.filter(|until| Instant::now() < *until);
-        let ended = self.pending_exit.map(|(_, until)| until);
-        self.execs.deadline().into_iter().chain(ended).chain(awaited).chain(lease).chain(self.kill_at).min()
+        let drain_deadline = self.pending_exit.map(|(_, until)| until);
+        self.execs
+            .deadline()
+            .into_iter()
+            .chain(drain_deadline)
+            .chain(awaited)
+            .chain(lease)
+            .chain(self.kill_at)
+            .min()
     }
 
     fn read_outputs(&mut self, ready: &[RawFd]) {
@@ -529,8 +540,8 @@ fn poll(to_read: &[RawFd], to_write: &[RawFd], deadline: Option<Instant>) -> Vec
     let to_write = to_write.iter().map(|fd| entry(fd, libc::POLLOUT));
     let mut entries: Vec<libc::pollfd> = to_read.chain(to_write).collect();
     let timeout_ms = deadline.map_or(-1, |deadline| {
-        let left = deadline.saturating_duration_since(Instant::now());
-        i32::try_from(left.as_millis()).unwrap_or(i32::MAX - 1) + 1
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        i32::try_from(remaining.as_millis()).unwrap_or(i32::MAX - 1) + 1
     });
     // SAFETY: pointer and length of a live array.
     let count = unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, timeout_ms) };

@@ -16,13 +16,13 @@ pub fn clone_source(source: &Path, subpath: Option<&String>, recursive: bool) ->
         return sys::open_tree(libc::AT_FDCWD, &source.to_string_lossy(), recursive);
     };
     let root = File::from(sys::open(source, libc::O_PATH | libc::O_DIRECTORY)?);
-    let found = open_or_create(&root, subpath).map_err(|error| match error.raw_os_error() {
+    let subpath_fd = open_or_create(&root, subpath).map_err(|error| match error.raw_os_error() {
         Some(libc::EXDEV) => StartFailure::setup_error(format!(
             "subpath {subpath:?} leads out of its volume; remove the symbolic link"
         )),
         _ => StartFailure::from_io(format_args!("subpath {subpath:?}"), &error),
     })?;
-    sys::open_tree(found.as_raw_fd(), "", recursive)
+    sys::open_tree(subpath_fd.as_raw_fd(), "", recursive)
 }
 
 fn open_or_create(root: &File, subpath: &str) -> io::Result<OwnedFd> {

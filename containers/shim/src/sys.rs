@@ -26,12 +26,12 @@ impl StartFailure {
     }
 
     /// Creates a failure from the `errno` of the last system call.
-    pub fn from_errno(what: impl fmt::Display) -> Self {
-        Self::from_io(what, &io::Error::last_os_error())
+    pub fn from_errno(context: impl fmt::Display) -> Self {
+        Self::from_io(context, &io::Error::last_os_error())
     }
 
-    pub fn from_io(what: impl fmt::Display, error: &io::Error) -> Self {
-        Self::setup_error(format!("{what}: {}", error_message(error)))
+    pub fn from_io(context: impl fmt::Display, error: &io::Error) -> Self {
+        Self::setup_error(format!("{context}: {}", error_message(error)))
     }
 }
 
@@ -48,9 +48,9 @@ pub fn error_message(error: &io::Error) -> String {
     }
 }
 
-pub fn check(result: impl Into<c_long>, what: impl fmt::Display) -> Result<c_long> {
+pub fn check(result: impl Into<c_long>, context: impl fmt::Display) -> Result<c_long> {
     let result = result.into();
-    if result < 0 { Err(StartFailure::from_errno(what)) } else { Ok(result) }
+    if result < 0 { Err(StartFailure::from_errno(context)) } else { Ok(result) }
 }
 
 /// Whether this process is in a user namespace with root as its only user, like the nodes of a rootless lab.
@@ -256,14 +256,14 @@ pub fn map_ids(mount: &OwnedFd, namespace: &OwnedFd, recursive: bool) -> Result<
 }
 
 /// `mount_setattr`; the attributes are attr_set, attr_clr, propagation and userns_fd.
-fn change_mount(mount: &OwnedFd, attributes: [u64; 4], recursive: bool, what: &str) -> Result<()> {
+fn change_mount(mount: &OwnedFd, attributes: [u64; 4], recursive: bool, context: &str) -> Result<()> {
     let flags = libc::AT_EMPTY_PATH | if recursive { libc::AT_RECURSIVE } else { 0 };
     // SAFETY: `attributes` has the layout and the size of the first version of struct mount_attr.
     let result = unsafe {
         let (fd, size) = (mount.as_raw_fd(), mem::size_of_val(&attributes));
         libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, attributes.as_ptr(), size)
     };
-    check(result, what).map(drop)
+    check(result, context).map(drop)
 }
 
 /// `mount(2)`, for operations that the new mount API lacks.
@@ -273,13 +273,13 @@ pub fn mount_legacy(
     kind: Option<&CStr>,
     flags: libc::c_ulong,
     data: Option<&CStr>,
-    what: &str,
+    context: &str,
 ) -> Result<()> {
     let pointer = |text: Option<&CStr>| text.map_or(ptr::null(), |text| text.as_ptr());
     // SAFETY: each pointer is null or a C string that outlives the call.
     let result =
         unsafe { libc::mount(pointer(source), target.as_ptr(), pointer(kind), flags, pointer(data).cast()) };
-    check(result, what).map(drop)
+    check(result, context).map(drop)
 }
 
 /// A file system being configured, not yet mounted.
@@ -317,10 +317,9 @@ impl FileSystem {
     /// Creates the file system, and returns a detached mount of it.
     pub fn mount(self, attributes: u64) -> Result<OwnedFd> {
         const CREATE: u32 = 6;
-        let nothing = ptr::null::<libc::c_char>();
+        let null = ptr::null::<libc::c_char>();
         // SAFETY: this command takes neither key nor value.
-        let result =
-            unsafe { libc::syscall(libc::SYS_fsconfig, self.fd.as_raw_fd(), CREATE, nothing, nothing, 0) };
+        let result = unsafe { libc::syscall(libc::SYS_fsconfig, self.fd.as_raw_fd(), CREATE, null, null, 0) };
         check(result, format_args!("create {}", self.kind))?;
         // SAFETY: plain integers; 1 is FSMOUNT_CLOEXEC.
         let fd = unsafe { libc::syscall(libc::SYS_fsmount, self.fd.as_raw_fd(), 1, attributes) };
@@ -405,11 +404,11 @@ pub fn close_all_but(files: &[RawFd]) {
         let mut from: u32 = 0;
         let mut sorted: Vec<u32> = files.iter().map(|fd| *fd as u32).collect();
         sorted.sort_unstable();
-        for kept in sorted {
-            if kept > from {
-                libc::syscall(libc::SYS_close_range, from, kept - 1, 0);
+        for kept_fd in sorted {
+            if kept_fd > from {
+                libc::syscall(libc::SYS_close_range, from, kept_fd - 1, 0);
             }
-            from = kept + 1;
+            from = kept_fd + 1;
         }
         libc::syscall(libc::SYS_close_range, from, u32::MAX, 0);
     }

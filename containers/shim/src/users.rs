@@ -44,16 +44,16 @@ impl UserNamespace {
     }
 
     fn create(ids: &IdMapping) -> Result<Self> {
-        let (held, hold) = sys::pipe()?;
+        let (read_end, write_end) = sys::pipe()?;
         let child = match sys::clone_process(libc::CLONE_NEWUSER, None)? {
             ForkResult::Child => {
-                drop(hold);
+                drop(write_end);
                 let mut byte = [0_u8; 1];
                 // SAFETY: the buffer holds the one requested byte, which is never sent; then this process exits without
                 // running the shim's exit handlers or destructors.
                 unsafe {
                     libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
-                    libc::read(held.as_raw_fd(), byte.as_mut_ptr().cast(), 1);
+                    libc::read(read_end.as_raw_fd(), byte.as_mut_ptr().cast(), 1);
                     libc::_exit(0)
                 }
             }
@@ -126,7 +126,7 @@ impl UserNamespace {
     /// Moves this process into the user namespace. It has all capabilities there and none outside.
     pub fn enter(&self) -> Result<()> {
         // SAFETY: an open descriptor and a flag, in a single-threaded process.
-        let entered = unsafe { libc::setns(self.namespace.as_raw_fd(), libc::CLONE_NEWUSER) };
-        check(entered, "enter the user namespace").map(drop)
+        let result = unsafe { libc::setns(self.namespace.as_raw_fd(), libc::CLONE_NEWUSER) };
+        check(result, "enter the user namespace").map(drop)
     }
 }

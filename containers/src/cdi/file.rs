@@ -32,8 +32,8 @@ pub enum Format {
 impl CdiFile {
     /// # Errors
     /// If the text cannot be parsed in this format, or is not a valid CDI file.
-    pub fn read(text: &[u8], form: Format) -> Result<Self> {
-        match form {
+    pub fn read(text: &[u8], format: Format) -> Result<Self> {
+        match format {
             Format::Json => Ok(serde_json::from_slice(text)?),
             Format::Yaml => {
                 let documents =
@@ -88,15 +88,15 @@ pub struct ContainerEdits {
 }
 
 impl ContainerEdits {
-    /// Merges the file's shared edits with a single device's `own` edits.
-    pub fn merged_with(mut self, own: Self) -> Self {
-        self.own_nodes = own.device_nodes.iter().map(|node| (&node.path).into()).collect();
-        self.env.extend(own.env);
-        self.device_nodes.extend(own.device_nodes);
-        self.mounts.extend(own.mounts);
-        self.hooks.extend(own.hooks);
-        self.groups.extend(own.groups);
-        self.unknown.extend(own.unknown);
+    /// Merges the file's shared edits with a single device's `device_edits` edits.
+    pub fn merged_with(mut self, device_edits: Self) -> Self {
+        self.own_nodes = device_edits.device_nodes.iter().map(|node| (&node.path).into()).collect();
+        self.env.extend(device_edits.env);
+        self.device_nodes.extend(device_edits.device_nodes);
+        self.mounts.extend(device_edits.mounts);
+        self.hooks.extend(device_edits.hooks);
+        self.groups.extend(device_edits.groups);
+        self.unknown.extend(device_edits.unknown);
         self
     }
 }

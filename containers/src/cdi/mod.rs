@@ -70,8 +70,9 @@ impl DeviceRegistry {
     pub fn read(directories: &[PathBuf]) -> Self {
         let mut devices = Self::default();
         for (directory_index, directory) in directories.iter().enumerate() {
-            let listed = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
-            let mut paths: Vec<PathBuf> = listed.take(FILES_MAX).collect();
+            let entry_paths =
+                fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+            let mut paths: Vec<PathBuf> = entry_paths.take(FILES_MAX).collect();
             paths.sort();
             for path in paths {
                 if let Err(error) = devices.add(&path, directory_index) {
@@ -83,7 +84,7 @@ impl DeviceRegistry {
     }
 
     fn add(&mut self, path: &Path, directory_index: usize) -> Result<()> {
-        let form = match path.extension().and_then(|extension| extension.to_str()) {
+        let file_format = match path.extension().and_then(|extension| extension.to_str()) {
             Some("json") => Format::Json,
             Some("yaml") => Format::Yaml,
             _ => return Ok(()),
@@ -91,23 +92,23 @@ impl DeviceRegistry {
         let mut text = Vec::new();
         fs::File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut text)?;
         ensure!(text.len() as u64 <= BYTES_MAX, "the file is larger than {BYTES_MAX} bytes");
-        let CdiFile { kind, edits, devices } = CdiFile::read(&text, form)?;
+        let CdiFile { kind, edits, devices } = CdiFile::read(&text, file_format)?;
         for device in devices {
             let name = format!("{kind}={}", device.name);
             ensure!(parse_cdi_name(&name).is_some(), "invalid device name `{}`", name.escape_debug());
             ensure!(self.definitions.len() < DEVICES_MAX, "too many devices (maximum {DEVICES_MAX})");
-            let known = DeviceDefinition {
+            let definition = DeviceDefinition {
                 path: path.into(),
                 directory_index,
                 duplicate_file: None,
                 edits: edits.clone().merged_with(device.edits),
             };
             match self.definitions.entry(name) {
-                Entry::Vacant(free) => drop(free.insert(known)),
+                Entry::Vacant(free) => drop(free.insert(definition)),
                 Entry::Occupied(mut taken) if taken.get().directory_index == directory_index => {
                     taken.get_mut().duplicate_file = Some(path.into());
                 }
-                Entry::Occupied(mut taken) => drop(taken.insert(known)),
+                Entry::Occupied(mut taken) => drop(taken.insert(definition)),
             }
         }
         Ok(())
@@ -122,23 +123,23 @@ impl DeviceRegistry {
     /// several devices, and one device can have several names. A name is skipped if it shares a device node with a name
     /// that is already included.
     pub fn allocatable_resources(&self) -> GenericResources {
-        let mut stocks: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        let mut taken: BTreeSet<(&str, &Path)> = BTreeSet::new();
+        let mut inventory: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        let mut claimed_nodes: BTreeSet<(&str, &Path)> = BTreeSet::new();
         // Names with the fewest device nodes come first: `0` before `all`.
-        let own_nodes = |known: &DeviceDefinition| known.edits.own_nodes.len();
+        let own_nodes = |definition: &DeviceDefinition| definition.edits.own_nodes.len();
         let mut names: Vec<(&String, &DeviceDefinition)> = self.definitions.iter().collect();
-        names.sort_by_key(|(name, known)| (own_nodes(known), name.len(), name.as_str()));
-        for (full, known) in names {
+        names.sort_by_key(|(name, definition)| (own_nodes(definition), name.len(), name.as_str()));
+        for (full, definition) in names {
             let Some((kind, name)) = parse_cdi_name(full) else { continue };
             let nodes: Vec<(&str, &Path)> =
-                known.edits.own_nodes.iter().map(|node| (kind, node.as_path())).collect();
-            if nodes.iter().any(|node| taken.contains(node)) {
+                definition.edits.own_nodes.iter().map(|node| (kind, node.as_path())).collect();
+            if nodes.iter().any(|node| claimed_nodes.contains(node)) {
                 continue;
             }
-            taken.extend(nodes);
-            stocks.entry(kind.to_owned()).or_default().insert(name.to_owned());
+            claimed_nodes.extend(nodes);
+            inventory.entry(kind.to_owned()).or_default().insert(name.to_owned());
         }
-        stocks.into_iter().map(|(kind, names)| (kind, GenericResource::Named(names))).collect()
+        inventory.into_iter().map(|(kind, names)| (kind, GenericResource::Named(names))).collect()
     }
 
     /// Adds the devices to a container request: those that the spec names, and those that the scheduler has
@@ -153,16 +154,16 @@ impl DeviceRegistry {
         hooks_run: bool,
         request: &mut ContainerRequest,
     ) -> Result<()> {
-        let named = spec.options.devices.iter().filter(|device| device.is_cdi());
-        let named = named.map(|device| device.source.clone());
-        let given = task
+        let requested = spec.options.devices.iter().filter(|device| device.is_cdi());
+        let requested = requested.map(|device| device.source.clone());
+        let claimed = task
             .resource_claims
             .iter()
             .flat_map(|(kind, names)| names.iter().map(move |name| format!("{kind}={name}")));
         // A claim without a CDI device is a generic resource from the configuration.
-        let given = given.filter(|name| self.definitions.contains_key(name));
-        let wanted: BTreeSet<String> = named.chain(given).collect();
-        for name in wanted {
+        let claimed = claimed.filter(|name| self.definitions.contains_key(name));
+        let device_names: BTreeSet<String> = requested.chain(claimed).collect();
+        for name in device_names {
             self.add_device(&name, hooks_run, request)
                 .with_context(|| format!("cannot add device {name}"))?;
         }
@@ -170,30 +171,37 @@ impl DeviceRegistry {
     }
 
     fn add_device(&self, name: &str, hooks_run: bool, request: &mut ContainerRequest) -> Result<()> {
-        let Some(known) = self.definitions.get(name) else {
+        let Some(definition) = self.definitions.get(name) else {
             let kind = parse_cdi_name(name).map_or(name, |(kind, _)| kind);
-            let others: Vec<&str> = self
+            let alternatives: Vec<&str> = self
                 .definitions
                 .keys()
                 .filter_map(|other| other.strip_prefix(kind)?.strip_prefix('='))
                 .collect();
-            match others.is_empty() {
+            match alternatives.is_empty() {
                 true => bail!("no CDI file on this node defines {kind}"),
                 false => {
-                    bail!("this node has no such device; available {kind} devices: {}", others.join(", "))
+                    bail!(
+                        "this node has no such device; available {kind} devices: {}",
+                        alternatives.join(", ")
+                    )
                 }
             }
         };
-        if let Some(duplicate) = &known.duplicate_file {
-            bail!("it is defined in both {} and {}: remove one", known.path.display(), duplicate.display());
+        if let Some(duplicate) = &definition.duplicate_file {
+            bail!(
+                "it is defined in both {} and {}: remove one",
+                definition.path.display(),
+                duplicate.display()
+            );
         }
-        apply(&known.edits, hooks_run, request).with_context(|| known.path.display().to_string())
+        apply(&definition.edits, hooks_run, request).with_context(|| definition.path.display().to_string())
     }
 }
 
 fn apply(edits: &ContainerEdits, hooks_run: bool, request: &mut ContainerRequest) -> Result<()> {
-    if let Some(what) = edits.unknown.first() {
-        bail!("the container edit `{what}` is not supported");
+    if let Some(edit_name) = edits.unknown.first() {
+        bail!("the container edit `{edit_name}` is not supported");
     }
     if !edits.hooks.is_empty() {
         ensure!(
@@ -208,7 +216,7 @@ fn apply(edits: &ContainerEdits, hooks_run: bool, request: &mut ContainerRequest
     }
     for entry in &edits.env {
         let name = entry.split('=').next().unwrap_or_default();
-        request.env.retain(|known| known.split('=').next() != Some(name));
+        request.env.retain(|existing| existing.split('=').next() != Some(name));
         request.env.push(entry.clone());
     }
     for node in &edits.device_nodes {
@@ -217,7 +225,7 @@ fn apply(edits: &ContainerEdits, hooks_run: bool, request: &mut ContainerRequest
             target: node.path.clone(),
             access: node.permissions.clone().filter(|text| !text.is_empty()).unwrap_or_else(|| "rwm".into()),
         };
-        request.options.devices.retain(|known| known.target != device.target);
+        request.options.devices.retain(|existing| existing.target != device.target);
         request.options.devices.push(device);
     }
     for mount in &edits.mounts {
@@ -226,7 +234,7 @@ fn apply(edits: &ContainerEdits, hooks_run: bool, request: &mut ContainerRequest
             matches!(kind, "" | "none" | "bind"),
             "mounts of type {kind} are not supported, only bind mounts"
         );
-        if request.mounts.iter().any(|known| known.target() == mount.container_path) {
+        if request.mounts.iter().any(|existing| existing.target() == mount.container_path) {
             continue;
         }
         request.mounts.push(Mount::Bind {

@@ -36,9 +36,9 @@ impl AppArmor {
         this
     }
 
-    /// The profile for a container that requests `wanted`; empty for none. A named profile is never silently dropped.
-    pub(super) fn select_profile(&self, wanted: &str) -> Result<String, String> {
-        match wanted {
+    /// The profile for a container that requests `requested`; empty for none. A named profile is never silently dropped.
+    pub(super) fn select_profile(&self, requested: &str) -> Result<String, String> {
+        match requested {
             RuntimeOptions::UNCONFINED => Ok(String::new()),
             "" if self.is_enabled && (is_loaded(DEFAULT_PROFILE) || self.load_default()) => {
                 Ok(DEFAULT_PROFILE.into())

@@ -119,8 +119,8 @@ pub(super) fn write(
     fs::write(directory.join("hostname"), format!("{hostname}\n"))?;
     let (mut hosts, mut resolv_conf) = (render_hosts(request, hostname), render_resolv_conf(request));
     if request.options.host_network {
-        let RuntimeOptions { hosts: own, dns, .. } = &request.options;
-        hosts = host_network::merge_hosts(own, &host_network::read_host_file("hosts"));
+        let RuntimeOptions { hosts: extra_hosts, dns, .. } = &request.options;
+        hosts = host_network::merge_hosts(extra_hosts, &host_network::read_host_file("hosts"));
         let node = host_network::merge_resolv_conf(dns, &host_network::read_host_file("resolv.conf"));
         resolv_conf.insert_str(0, &node);
     }
@@ -176,8 +176,8 @@ fn render_hosts(request: &ContainerRequest, hostname: &str) -> String {
         domain => format!("{hostname}.{domain} {hostname}"),
     };
     let extra = request.options.hosts.iter().map(|(name, address)| (name.as_str(), address));
-    let own = request.addresses.iter().map(|address| (names.as_str(), address));
-    for (name, address) in extra.chain(own) {
+    let container_entries = request.addresses.iter().map(|address| (names.as_str(), address));
+    for (name, address) in extra.chain(container_entries) {
         let _ = writeln!(text, "{address}\t{name}");
     }
     text
@@ -204,8 +204,8 @@ fn build_oci_spec(
     memory_files: &MemoryFiles,
 ) -> Value {
     let cgroup = meta.cgroup.as_ref();
-    let held = effective_capabilities(request, cgroup);
-    let capabilities: Vec<String> = held.iter().map(|name| format!("CAP_{name}")).collect();
+    let capability_names = effective_capabilities(request, cgroup);
+    let capabilities: Vec<String> = capability_names.iter().map(|name| format!("CAP_{name}")).collect();
     let mut namespaces = vec![json!({"type": "mount"}), json!({"type": "uts"})];
     let RuntimeOptions { privileged, host_pid, host_ipc, .. } = request.options;
     namespaces.extend((!host_pid).then(|| json!({"type": "pid"})));
@@ -240,9 +240,15 @@ fn build_oci_spec(
     sysctls.extend(request.options.sysctls.iter().map(|(name, value)| (name.clone(), json!(value))));
     // Device nodes cannot be created in a user namespace, so they are bind-mounted there.
     let bound = in_user_namespace();
-    let all = if privileged && !bound { host_devices(request) } else { Vec::new() };
-    let devices: Vec<Value> =
-        request.options.devices.iter().chain(&all).filter(|_| !bound).filter_map(device_node).collect();
+    let privileged_devices = if privileged && !bound { host_devices(request) } else { Vec::new() };
+    let devices: Vec<Value> = request
+        .options
+        .devices
+        .iter()
+        .chain(&privileged_devices)
+        .filter(|_| !bound)
+        .filter_map(device_node)
+        .collect();
     let (uid, gid) = parse_numeric_user(&request.user);
     // Only an external runtime needs the seccomp policy in the spec; the shim gets the compiled filter.
     let policy =
@@ -277,23 +283,24 @@ fn build_oci_spec(
             "cgroupsPath": cgroup.map(|cgroup| format!("/{}", cgroup.path)),
             "resources": oci_resources(request),
             "sysctl": sysctls,
-            "seccomp": policy.flatten().map(|policy| policy.to_oci_json(&held)),
+            "seccomp": policy.flatten().map(|policy| policy.to_oci_json(&capability_names)),
         },
     })
 }
 
 /// The propagation mode that the rootfs needs for the mounts inside it. Only external runtimes use it.
 fn rootfs_propagation(request: &ContainerRequest) -> Propagation {
-    let any = |mode: Propagation| request.propagation.values().any(|one| *one == mode);
+    let any = |mode: Propagation| request.propagation.values().any(|propagation| *propagation == mode);
     [Propagation::Shared, Propagation::Slave].into_iter().find(|mode| any(*mode)).unwrap_or_default()
 }
 
 fn oci_hooks(request: &ContainerRequest) -> Option<Value> {
     let mut hooks = serde_json::Map::new();
     for hook in &request.hooks {
-        let one = json!({"path": hook.path, "args": hook.args, "env": hook.env, "timeout": hook.timeout});
+        let hook_json =
+            json!({"path": hook.path, "args": hook.args, "env": hook.env, "timeout": hook.timeout});
         if let Value::Array(list) = hooks.entry(hook.hook_name.as_str()).or_insert_with(|| json!([])) {
-            list.push(one);
+            list.push(hook_json);
         }
     }
     (!hooks.is_empty()).then_some(Value::Object(hooks))
@@ -350,8 +357,8 @@ fn uses_daemon_netns(request: &ContainerRequest) -> bool {
         return true;
     }
     let inode = |path: &Path| fs::metadata(path).map(|data| data.ino()).ok();
-    let own = inode(Path::new("/proc/thread-self/ns/net"));
-    request.netns.as_deref().is_some_and(|path| inode(path) == own)
+    let daemon_inode = inode(Path::new("/proc/thread-self/ns/net"));
+    request.netns.as_deref().is_some_and(|path| inode(path) == daemon_inode)
 }
 
 /// The UID and GID of a numeric user, for runtimes that do not resolve usernames.
@@ -365,17 +372,17 @@ fn parse_numeric_user(user: &str) -> (u32, u32) {
 pub(super) fn canonical_capability(name: &str) -> Option<&'static str> {
     let upper = name.to_ascii_uppercase();
     let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);
-    ALL_CAPABILITIES.into_iter().chain([ALL_KEYWORD]).find(|known| *known == bare)
+    ALL_CAPABILITIES.into_iter().chain([ALL_KEYWORD]).find(|capability| *capability == bare)
 }
 
 const ALL_KEYWORD: &str = "ALL";
 
 fn effective_capabilities(request: &ContainerRequest, cgroup: Option<&Cgroup>) -> BTreeSet<&'static str> {
     let guarded = cgroup.is_some_and(|cgroup| cgroup.layout.restricts_devices());
-    let named = |names: &[String]| {
+    let canonicalize = |names: &[String]| {
         names.iter().filter_map(|name| canonical_capability(name)).collect::<BTreeSet<_>>()
     };
-    let (added, dropped) = (named(&request.options.cap_add), named(&request.options.cap_drop));
+    let (added, dropped) = (canonicalize(&request.options.cap_add), canonicalize(&request.options.cap_drop));
     let base = if added.contains(ALL_KEYWORD) { &ALL_CAPABILITIES[..] } else { &DEFAULT_CAPABILITIES[..] };
     let mut set: BTreeSet<&str> = base
         .iter()
@@ -384,7 +391,7 @@ fn effective_capabilities(request: &ContainerRequest, cgroup: Option<&Cgroup>) -
         .collect();
     if added.contains(ALL_KEYWORD) {
         // As in Docker, grant only the capabilities that the daemon holds; it may run in a container itself.
-        let number = |name: &str| ALL_CAPABILITIES.iter().position(|known| *known == name);
+        let number = |name: &str| ALL_CAPABILITIES.iter().position(|capability| *capability == name);
         let is_held =
             |number: usize| capability_is_in_bounding_set(CapabilitySet::from_bits_retain(1 << number));
         set.retain(|name| number(name).is_some_and(|number| is_held(number) == Ok(true)));
@@ -479,10 +486,10 @@ fn oci_mounts(
     let file_system = |target: &str, kind: &str, options: &[&str]| json!({"destination": target, "type": kind, "source": kind, "options": options});
     let bind = |target: &str, source: PathBuf, options: &[&str]| json!({"destination": target, "type": "bind", "source": source, "options": options});
     let hardened = ["nosuid", "noexec", "nodev"];
-    let with = |more: &[&'static str]| [&hardened[..], more].concat();
+    let hardened_with = |extra: &[&'static str]| [&hardened[..], extra].concat();
     let shm = format!("size={}", request.options.shm_bytes.unwrap_or(DEFAULT_SHM_BYTES));
     let RuntimeOptions { privileged, host_ipc, .. } = request.options;
-    let system = with(if privileged { &["rw"] } else { &["ro"] });
+    let system = hardened_with(if privileged { &["rw"] } else { &["ro"] });
     let mut mounts = vec![
         file_system("/proc", "proc", &hardened),
         file_system("/dev", "tmpfs", &["nosuid", "mode=755", "size=65536k"]),
@@ -492,8 +499,8 @@ fn oci_mounts(
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"],
         ),
         match (host_ipc, meta.shared_sandbox()) {
-            (false, Some(sandbox)) => bind("/dev/shm", sandbox.shm_path(), &with(&["bind"])),
-            (true, _) => bind("/dev/shm", "/dev/shm".into(), &with(&["rbind"])),
+            (false, Some(sandbox)) => bind("/dev/shm", sandbox.shm_path(), &hardened_with(&["bind"])),
+            (true, _) => bind("/dev/shm", "/dev/shm".into(), &hardened_with(&["rbind"])),
             (false, None) => {
                 file_system("/dev/shm", "tmpfs", &[&hardened[..], &["mode=1777", &shm]].concat())
             }
@@ -515,9 +522,11 @@ fn oci_mounts(
     }
     for (index, mount) in request.mounts.iter().enumerate() {
         mounts.push(match mount {
-            Mount::Empty { target } => {
-                bind(target, home.join(mount_sources::empty_source_name(index)), &with(&["bind", "ro"]))
-            }
+            Mount::Empty { target } => bind(
+                target,
+                home.join(mount_sources::empty_source_name(index)),
+                &hardened_with(&["bind", "ro"]),
+            ),
             Mount::Scratch(mount) => {
                 let Some(sandbox) = &meta.sandbox else { continue };
                 let source = sandbox.scratch_path(&mount.name, mount.in_memory);
@@ -538,9 +547,9 @@ fn oci_mounts(
                 let size = size_bytes.map(|bytes| format!("size={bytes}"));
                 let id = |key: &str, id: u32| (id != 0).then(|| format!("{key}={id}"));
                 let (uid, gid) = (id("uid", *uid), id("gid", *gid));
-                let own = [Some(mode.as_str()), size.as_deref(), uid.as_deref(), gid.as_deref()];
+                let tmpfs_options = [Some(mode.as_str()), size.as_deref(), uid.as_deref(), gid.as_deref()];
                 let defaults = hardened.into_iter().filter(|option| !exec || *option != "noexec");
-                let options: Vec<&str> = defaults.chain(own.into_iter().flatten()).collect();
+                let options: Vec<&str> = defaults.chain(tmpfs_options.into_iter().flatten()).collect();
                 file_system(target, "tmpfs", &options)
             }
         });

@@ -31,7 +31,7 @@ pub struct BindMount {
 pub(super) fn read_bind_mounts(directory: &Path) -> io::Result<Vec<BindMount>> {
     let spec: Spec = serde_json::from_slice(&fs::read(directory.join(CONFIG_FILE))?)?;
     let mounts = spec.mounts().iter().flatten().filter(|mount| mount.typ().as_deref() == Some("bind"));
-    let all = mounts.filter_map(|mount| {
+    let bind_mounts = mounts.filter_map(|mount| {
         let source = mount.source().clone()?;
         Some(BindMount { source, target: mount.destination().clone() })
     });
@@ -39,7 +39,7 @@ pub(super) fn read_bind_mounts(directory: &Path) -> io::Result<Vec<BindMount>> {
         !bound.source.starts_with(directory)
             && !KERNEL_PATHS.iter().any(|path| bound.target.starts_with(path))
     };
-    Ok(all.filter(by_a_user).collect())
+    Ok(bind_mounts.filter(by_a_user).collect())
 }
 
 /// Whether a container is known to have only read-only mounts of `source` and of paths below it.
@@ -83,25 +83,26 @@ fn assemble_mounts(
         OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
     let onto = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
     // Open the sources before the mount below covers the container's directory.
-    let here = rustix::fs::CWD;
+    let cwd = rustix::fs::CWD;
     let clone_source = |bound: &BindMount| {
         let Some(subpath) = bound.target.to_str().and_then(|target| subpaths.get(target)) else {
-            return open_tree(here, &bound.source, clone);
+            return open_tree(cwd, &bound.source, clone);
         };
-        let (flags, how) =
+        let (flags, resolve_flags) =
             (OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS);
         let source = rustix::fs::open(&bound.source, flags, Mode::empty())?;
         open_tree(
-            openat2(source, subpath, flags, Mode::empty(), how)?,
+            openat2(source, subpath, flags, Mode::empty(), resolve_flags)?,
             "",
             clone | OpenTreeFlags::AT_EMPTY_PATH,
         )
     };
     let trees: Vec<_> = bound.iter().map(clone_source).collect();
-    move_mount(root, "", here, path, onto)?;
+    move_mount(root, "", cwd, path, onto)?;
     for (bound, tree) in bound.iter().zip(trees) {
-        let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        let target = openat2(root, &bound.target, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), how);
+        let resolve_flags = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+        let target =
+            openat2(root, &bound.target, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve_flags);
         match (tree, target) {
             (Ok(tree), Ok(target)) => {
                 move_mount(&tree, "", &target, "", onto | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH)?;

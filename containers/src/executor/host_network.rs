@@ -15,9 +15,9 @@ pub(super) fn read_host_file(name: &str) -> String {
 }
 
 /// Builds `/etc/hosts` from the container's own entries, which take precedence, followed by the node's entries.
-pub(super) fn merge_hosts(own: &[(String, IpAddr)], node: &str) -> String {
+pub(super) fn merge_hosts(extra_hosts: &[(String, IpAddr)], node: &str) -> String {
     let mut text = String::new();
-    for (name, address) in own {
+    for (name, address) in extra_hosts {
         let _ = writeln!(text, "{address}\t{name}");
     }
     text.extend(node.lines().flat_map(|line| [line, "\n"]));
@@ -25,11 +25,11 @@ pub(super) fn merge_hosts(own: &[(String, IpAddr)], node: &str) -> String {
 }
 
 /// The host's `resolv.conf` without the settings that the container overrides.
-pub(super) fn merge_resolv_conf(own: &DnsConfig, node: &str) -> String {
+pub(super) fn merge_resolv_conf(overrides: &DnsConfig, node: &str) -> String {
     let is_replaced = |line: &str| match line.split_whitespace().next() {
-        Some("nameserver") => !own.servers.is_empty(),
-        Some("search" | "domain") => !own.search.is_empty(),
-        Some("options") => !own.options.is_empty(),
+        Some("nameserver") => !overrides.servers.is_empty(),
+        Some("search" | "domain") => !overrides.search.is_empty(),
+        Some("options") => !overrides.options.is_empty(),
         _ => false,
     };
     node.lines().filter(|line| !is_replaced(line)).flat_map(|line| [line, "\n"]).collect()

@@ -40,9 +40,9 @@ impl TrashDirectory {
     /// Creates the directory, and deletes anything that a previous daemon left in it.
     pub(super) async fn open(&self) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
-        for left in fs::read_dir(&self.directory)? {
-            let left = DeletionPath { path: left?.path(), _permit: self.acquire_permit().await };
-            tokio::task::spawn_blocking(move || left.clear());
+        for leftover in fs::read_dir(&self.directory)? {
+            let leftover = DeletionPath { path: leftover?.path(), _permit: self.acquire_permit().await };
+            tokio::task::spawn_blocking(move || leftover.clear());
         }
         Ok(())
     }

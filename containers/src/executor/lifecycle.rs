@@ -67,8 +67,8 @@ impl Executor {
         };
         let runtime = match &config.runtime {
             Some(path) => {
-                let found = OciRuntime::find(path, layout.as_ref()).await;
-                Some(found.map_err(|error| {
+                let detected = OciRuntime::find(path, layout.as_ref()).await;
+                Some(detected.map_err(|error| {
                     // Keep the cgroups if containers from a previous daemon still exist.
                     let outcome = fs::read_dir(containers(&config.root_dir));
                     if outcome.is_ok_and(|mut outcome| outcome.next().is_none()) {
@@ -195,11 +195,11 @@ impl Executor {
         }
         entry.wait_for_shim_exit().await?;
         self.inner.memory_files.remove(&entry.id);
-        let (gone, trash) = (entry.clone(), self.inner.trash.reserve_path().await);
+        let (removed_entry, trash) = (entry.clone(), self.inner.trash.reserve_path().await);
         let (sender, erased) = tokio::sync::oneshot::channel();
         tokio::task::spawn_blocking(move || {
             // The receiver is dropped only when the async runtime shuts down.
-            let _ = sender.send(gone.remove_container(&trash));
+            let _ = sender.send(removed_entry.remove_container(&trash));
             trash.clear();
         });
         let erased = erased.await.expect("the task always sends a result");
@@ -216,7 +216,7 @@ impl Executor {
         let inner = &self.inner;
         let home = containers(&inner.config.root_dir).join(&request.id);
         let partial = partial_path(&home);
-        let what = || io_error(format!("cannot create container {}", request.id));
+        let context = || io_error(format!("cannot create container {}", request.id));
         let cgroup = |path: String| inner.cgroup_layout.clone().map(|layout| Cgroup { layout, path });
         // Never reuse a cgroup path, so that an old container's dying processes cannot appear in a new container's
         // cgroup.
@@ -235,7 +235,7 @@ impl Executor {
         };
         let apparmor = inner.apparmor.select_profile(&request.options.apparmor);
         let apparmor = apparmor.map_err(|reason| Error::Invalid { id: request.id.clone(), reason })?;
-        remove_directory(&partial).map_err(what())?;
+        remove_directory(&partial).map_err(context())?;
         let write = || -> io::Result<()> {
             fs::create_dir(&partial)?;
             let shims = cgroup(shims_cgroup_path(&inner.config));
@@ -254,7 +254,7 @@ impl Executor {
         if let Err(error) = write() {
             let _ = remove_directory(&partial);
             inner.memory_files.remove(&request.id);
-            return Err(what()(error));
+            return Err(context()(error));
         }
         Ok(Arc::new(ContainerEntry::new(&inner.config, &request.id, meta, State::Created)))
     }
@@ -274,8 +274,8 @@ impl Executor {
             return Ok(Some(ids));
         }
         let entries = self.lock_entries();
-        let taken = entries.values().filter_map(|entry| entry.meta.users);
-        match self.inner.config.user_ids.find_free_range(taken) {
+        let used_ranges = entries.values().filter_map(|entry| entry.meta.users);
+        match self.inner.config.user_ids.find_free_range(used_ranges) {
             Some(ids) => Ok(Some(ids)),
             None => rejected("this node has no free ID range for a user namespace"),
         }
@@ -283,9 +283,9 @@ impl Executor {
 
     pub(super) async fn adopt_containers(&self) -> Result<()> {
         let root = containers(&self.inner.config.root_dir);
-        let what = || io_error(format!("cannot read {}", root.display()));
-        for found in fs::read_dir(&root).map_err(what())? {
-            let path = found.map_err(what())?.path();
+        let context = || io_error(format!("cannot read {}", root.display()));
+        for dir_entry in fs::read_dir(&root).map_err(context())? {
+            let path = dir_entry.map_err(context())?.path();
             let Some(id) = path.file_name().and_then(|name| name.to_str()) else {
                 continue;
             };
@@ -293,7 +293,7 @@ impl Executor {
                 fs::read(path.join(META_FILE)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
             let Some(mut meta): Option<ContainerMeta> = meta.filter(|_| !id.ends_with(PARTIAL_SUFFIX)) else {
                 // The container was only partly created or removed.
-                remove_directory(&path).map_err(what())?;
+                remove_directory(&path).map_err(context())?;
                 continue;
             };
             // If this disk is a clone and the original node runs on the same host, the cgroup belongs to that node.
@@ -307,8 +307,8 @@ impl Executor {
             self.lock_entries().insert(id.into(), entry);
         }
         // Containers may have exited while no daemon was running.
-        let needs = |id: &str| self.entry(id).is_ok_and(|entry| !entry.is_finished());
-        let outcome = self.inner.memory_files.retain(needs);
+        let needs_files = |id: &str| self.entry(id).is_ok_and(|entry| !entry.is_finished());
+        let outcome = self.inner.memory_files.retain(needs_files);
         outcome.map_err(io_error("cannot remove the secrets and configs of former containers"))
     }
 

@@ -64,8 +64,8 @@ impl Executor {
             if let Some(Probe::Http { port, .. } | Probe::Grpc { port, .. } | Probe::Tcp { port }) =
                 hook.action
             {
-                let (began, probe) = (Instant::now(), Probe::Tcp { port });
-                while began.elapsed() < LISTEN_TIMEOUT
+                let (started_at, probe) = (Instant::now(), Probe::Tcp { port });
+                while started_at.elapsed() < LISTEN_TIMEOUT
                     && !self.probe(id, &probe, LISTEN_TIMEOUT).await.is_healthy
                 {
                     sleep(POLL_INTERVAL).await;
@@ -97,7 +97,7 @@ impl Executor {
         if entry.meta.pre_stop.is_empty() || grace.is_zero() {
             return grace;
         }
-        let (began, done) = entry.pre_stop_run.get_or_init(|| {
+        let (started_at, completion) = entry.pre_stop_run.get_or_init(|| {
             let (executor, entry) = (self.clone(), entry.clone());
             let hooks = tokio::spawn(async move {
                 tokio::select! {
@@ -107,9 +107,9 @@ impl Executor {
             });
             (Instant::now(), hooks.map(drop).boxed().shared())
         });
-        let _ = timeout(grace.saturating_sub(began.elapsed()), done.clone()).await;
+        let _ = timeout(grace.saturating_sub(started_at.elapsed()), completion.clone()).await;
         let signaled = entry.stop_signal_sent.get().copied().unwrap_or_else(Instant::now);
-        grace.saturating_sub(signaled.saturating_duration_since(*began)).max(GRACE_MIN.min(grace))
+        grace.saturating_sub(signaled.saturating_duration_since(*started_at)).max(GRACE_MIN.min(grace))
     }
 
     async fn run_pre_stop(&self, entry: &ContainerEntry, grace: Duration) {

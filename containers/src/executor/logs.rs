@@ -96,8 +96,8 @@ impl LogQuery {
             LogStream::Stderr => self.stderr,
         };
         let early = self.since.as_ref().is_some_and(|since| timestamp < since.as_str());
-        let late = self.until.as_ref().is_some_and(|until| timestamp > until.as_str());
-        stream && !early && !late
+        let is_too_late = self.until.as_ref().is_some_and(|until| timestamp > until.as_str());
+        stream && !early && !is_too_late
     }
 }
 
@@ -187,8 +187,8 @@ impl LogReader {
                 lines += usize::from(!entry.is_partial);
                 waiting.push_back(entry);
                 while lines > tail {
-                    let gone = waiting.pop_front();
-                    lines -= usize::from(gone.is_some_and(|entry| !entry.is_partial));
+                    let dropped = waiting.pop_front();
+                    lines -= usize::from(dropped.is_some_and(|entry| !entry.is_partial));
                 }
             }
             current = Some(file);
@@ -216,9 +216,9 @@ impl LogReader {
     ) -> io::Result<()> {
         while !self.sender.is_closed() {
             // The exit record is written after the last line, so a read that follows it is complete.
-            let ended = self.end_marker_path.exists() || !self.path.parent().is_some_and(Path::exists);
+            let has_ended = self.end_marker_path.exists() || !self.path.parent().is_some_and(Path::exists);
             self.drain(&mut current, read)?;
-            if ended {
+            if has_ended {
                 break;
             }
             self.wait_for_change(watch)?;
@@ -296,7 +296,7 @@ fn try_open_log_files(path: &Path) -> (Vec<OpenLogFile>, io::Result<()>) {
     }
     let mut unique: Vec<OpenLogFile> = Vec::with_capacity(files.len());
     for file in files.into_iter().rev() {
-        if !unique.iter().any(|known| known.is_same_file(&file)) {
+        if !unique.iter().any(|existing| existing.is_same_file(&file)) {
             unique.push(file);
         }
     }
@@ -345,13 +345,13 @@ impl OpenLogFile {
 
     fn open_compressed(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
-        let own = FileIdentity::from_metadata(&file.metadata()?);
+        let file_identity = FileIdentity::from_metadata(&file.metadata()?);
         let mut decoder = GzDecoder::new(BufReader::new(file));
         // The header is parsed with the first read.
         let _ = io::Read::read(&mut decoder, &mut [])?;
         let source_file = decoder.header().and_then(|header| header.comment()).and_then(FileIdentity::parse);
         let reader = FileReader::Compressed(Box::new(BufReader::new(decoder)));
-        Ok(Self { source_file: source_file.unwrap_or(own), reader })
+        Ok(Self { source_file: source_file.unwrap_or(file_identity), reader })
     }
 
     /// Whether both refer to the same log file, compressed or not.

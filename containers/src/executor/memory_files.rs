@@ -100,8 +100,13 @@ impl MemoryFiles {
     }
 
     /// Writes the files of a new container, whose user namespace maps to the host range `ids`.
-    pub(super) fn write(&self, container: &str, all: &[MemoryFile], ids: Option<IdRange>) -> io::Result<()> {
-        let mut numbered = all.iter().enumerate();
+    pub(super) fn write(
+        &self,
+        container: &str,
+        memory_files: &[MemoryFile],
+        ids: Option<IdRange>,
+    ) -> io::Result<()> {
+        let mut numbered = memory_files.iter().enumerate();
         numbered.try_for_each(|(number, file)| self.put(&name(container, number), file, ids))
     }
 
@@ -120,13 +125,13 @@ impl MemoryFiles {
     fn update_files(
         &self,
         container: &str,
-        all: &[MemoryFile],
+        memory_files: &[MemoryFile],
         ids: Option<IdRange>,
         running: Option<&RunningRecord>,
     ) -> io::Result<Vec<usize>> {
         let mut changed = Vec::new();
         let mut mounts = Vec::new();
-        for (number, file) in all.iter().enumerate() {
+        for (number, file) in memory_files.iter().enumerate() {
             let present = fs::read(self.host_path(container, number));
             if present.is_ok_and(|bytes| bytes[..] == file.bytes.0[..]) {
                 continue;
@@ -195,9 +200,9 @@ fn new_name(container: &str, number: usize) -> String {
 }
 
 impl Executor {
-    /// Updates a container's secret and config files. `all` must list them in the order of the original request. Each
+    /// Updates a container's secret and config files. `files` must list them in the order of the original request. Each
     /// file is replaced atomically. The main process then receives the configured signal of each changed file.
-    pub async fn change_files(&self, id: &str, all: Vec<MemoryFile>) -> Result<()> {
+    pub async fn change_files(&self, id: &str, files: Vec<MemoryFile>) -> Result<()> {
         let (executor, entry) = (self.clone(), self.entry(id)?);
         run_to_completion(async move {
             // The lock prevents a concurrent start or removal.
@@ -209,22 +214,22 @@ impl Executor {
             };
             let runs = running.is_some();
             let (inner, container, users) = (executor.inner.clone(), entry.id.clone(), entry.meta.users);
-            let (all, changed) = run_blocking(move || {
-                let changed = inner.memory_files.update_files(&container, &all, users, running.as_ref());
-                (all, changed)
+            let (files, changed) = run_blocking(move || {
+                let changed = inner.memory_files.update_files(&container, &files, users, running.as_ref());
+                (files, changed)
             })
             .await;
-            let done = async {
+            let update = async {
                 let failed = || io_error(format!("cannot update the secrets and configs of {}", entry.id));
                 let changed = changed.map_err(failed())?;
-                let signals = changed.iter().filter_map(|number| all.get(*number)?.signal);
+                let signals = changed.iter().filter_map(|number| files.get(*number)?.signal);
                 let signals: BTreeSet<i32> = signals.filter(|_| runs).collect();
                 for signal in signals {
                     entry.call(&Request::Kill { signal }).await?;
                 }
                 executor.inner.memory_files.accept(&entry.id, &changed).map_err(failed())
             };
-            let done: Result<()> = done.await;
+            let update: Result<()> = update.await;
             if matches!(entry.state(), State::Exited(_)) {
                 // The container's files were removed when it exited, but this update may have written some since.
                 if entry.is_finished() {
@@ -232,7 +237,7 @@ impl Executor {
                 }
                 return Ok(());
             }
-            done
+            update
         })
         .await
     }
@@ -300,14 +305,14 @@ fn replace_mounts(container: &File, memory: &Path, mounts: &[(PathBuf, &str)]) -
     move_into_link_name_space(container.as_fd(), Some(LinkNameSpaceType::Mount))?;
     rustix::process::fchdir(&descriptors)?;
     let root = files::open_directory(Path::new("/"))?;
-    trees.iter().try_fold(false, |covers, (tree, target)| Ok(replace(&root, tree, target)? || covers))
+    trees.iter().try_fold(false, |is_stacked, (tree, target)| Ok(replace(&root, tree, target)? || is_stacked))
 }
 
 /// Replaces the mount at `target`, or stacks on top of it and returns `true`. The thread's working directory must be
 /// `/proc/self/fd`.
 fn replace(root: &OwnedFd, tree: &OwnedFd, target: &str) -> io::Result<bool> {
-    let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    let old = openat2(root, target, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), how)?;
+    let resolve_flags = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+    let old = openat2(root, target, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve_flags)?;
     // The container may have rearranged its directories. It must not trick us into unmounting something else.
     if fstat(&old)?.st_dev != fstat(tree)?.st_dev {
         return Err(io::Error::other(format!("{target} has been replaced inside the container")));

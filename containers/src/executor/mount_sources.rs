@@ -16,7 +16,7 @@ pub(super) fn create_empty_sources(directory: &Path, request: &ContainerRequest)
     let is_file = |mount: &Mount| {
         let Mount::Bind { source, target, .. } = mount else { return false };
         let path = request.options.subpaths.get(target).map_or_else(|| source.clone(), |it| source.join(it));
-        fs::metadata(path).is_ok_and(|found| !found.is_dir())
+        fs::metadata(path).is_ok_and(|metadata| !metadata.is_dir())
     };
     for (index, mount) in request.mounts.iter().enumerate() {
         let Mount::Empty { target } = mount else { continue };
@@ -41,8 +41,8 @@ pub(super) fn create_empty_sources(directory: &Path, request: &ContainerRequest)
 pub(super) fn apply_fs_group(directory: &Path, request: &ContainerRequest) -> io::Result<()> {
     let Some(group) = request.options.fs_group else { return Ok(()) };
     for (name, path) in &request.local_volumes {
-        let found = fs::metadata(path)?;
-        if found.gid() == group || !found.is_dir() {
+        let metadata = fs::metadata(path)?;
+        if metadata.gid() == group || !metadata.is_dir() {
             continue;
         }
         if fs::read_dir(path)?.next().is_some() {
@@ -50,7 +50,7 @@ pub(super) fn apply_fs_group(directory: &Path, request: &ContainerRequest) -> io
             logs::append_warning(directory, &warning);
             continue;
         }
-        fs::set_permissions(path, Permissions::from_mode((found.mode() & 0o7777) | 0o2070))?;
+        fs::set_permissions(path, Permissions::from_mode((metadata.mode() & 0o7777) | 0o2070))?;
         std::os::unix::fs::chown(path, None, Some(group))?;
     }
     Ok(())

@@ -47,22 +47,22 @@ impl Executor {
     /// The processes of a running container, by pid.
     pub async fn processes(&self, id: &str) -> Result<Vec<Process>> {
         let running = self.main_process(id)?;
-        let what = || io_error(format!("cannot list the processes of container {id}"));
+        let context = || io_error(format!("cannot list the processes of container {id}"));
         // Reading a command line takes the process's mmap lock, which a page fault on a hung mount can hold forever.
-        crate::host_path::run(id, move || list_processes(&running)).await.flatten().map_err(what())
+        crate::host_path::run(id, move || list_processes(&running)).await.flatten().map_err(context())
     }
 
     /// Connects to a port on a running container's loopback interface.
     pub async fn connect(&self, id: &str, port: u16) -> Result<TcpStream> {
         let running = self.main_process(id)?;
-        let what = io_error(format!("cannot connect to port {port} of container {id}"));
-        dial::connect(&running, port).await.map_err(what)
+        let context = io_error(format!("cannot connect to port {port} of container {id}"));
+        dial::connect(&running, port).await.map_err(context)
     }
 
     /// The root directory of a container, as a base for resolving paths. For a running container, this is the root
     /// that its processes see. For an exited container, it is a read-only view of its files and volumes.
     pub async fn root(&self, id: &str, to_write: bool) -> Result<Root> {
-        let what = io_error(format!("cannot open the root of container {id}"));
+        let context = io_error(format!("cannot open the root of container {id}"));
         let entry = self.entry(id)?;
         match entry.state() {
             State::Running(running) => {
@@ -74,7 +74,7 @@ impl Executor {
                         false => Err(std::io::Error::new(ErrorKind::NotFound, "the container has exited")),
                     }
                 };
-                let root = run_blocking(open).await.map_err(what)?;
+                let root = run_blocking(open).await.map_err(context)?;
                 Ok(Root::from(root).with_ids(entry.meta.users))
             }
             State::Created | State::Exited(_) if to_write => Err(Error::NotRunning(id.into())),
@@ -82,16 +82,16 @@ impl Executor {
                 // Files on disk are owned by container IDs, not by the mapped host IDs.
                 let directory = entry.directory.clone();
                 let open = move || exited_mounts::open_root_with_mounts(&directory);
-                crate::host_path::run(id, open).await.flatten().map(Root::from).map_err(what)
+                crate::host_path::run(id, open).await.flatten().map(Root::from).map_err(context)
             }
         }
     }
 
     /// The bind mounts of a container, including its volumes.
     pub async fn bind_mounts(&self, id: &str) -> Result<Vec<BindMount>> {
-        let what = io_error(format!("cannot read the mounts of container {id}"));
+        let context = io_error(format!("cannot read the mounts of container {id}"));
         let directory = self.entry(id)?.directory.clone();
-        run_blocking(move || exited_mounts::read_bind_mounts(&directory)).await.map_err(what)
+        run_blocking(move || exited_mounts::read_bind_mounts(&directory)).await.map_err(context)
     }
 
     /// The main process of a running container.
@@ -106,18 +106,18 @@ impl Executor {
 /// The processes in the container's pid namespace.
 fn list_processes(running: &RunningRecord) -> std::io::Result<Vec<Process>> {
     let namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid"));
-    let own = namespace(running.pid)?;
+    let container_namespace = namespace(running.pid)?;
     let boot_ms = boot_unix_ms();
-    let listed = fs::read_dir("/proc")?.flatten();
-    let pids = listed.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    let inside = pids.filter(|pid| namespace(*pid).is_ok_and(|other| other == own));
-    let mut found: Vec<Process> = inside.filter_map(|pid| read_process(pid, boot_ms)).collect();
+    let proc_entries = fs::read_dir("/proc")?.flatten();
+    let pids = proc_entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+    let inside = pids.filter(|pid| namespace(*pid).is_ok_and(|other| other == container_namespace));
+    let mut processes: Vec<Process> = inside.filter_map(|pid| read_process(pid, boot_ms)).collect();
     if start_ticks(running.pid) != Some(running.start_ticks) {
         // The container's PID has been reused by another process.
         return Err(std::io::Error::new(std::io::ErrorKind::NotFound, "the container has exited"));
     }
-    found.sort_by_key(|process| process.pid);
-    Ok(found)
+    processes.sort_by_key(|process| process.pid);
+    Ok(processes)
 }
 
 /// Reads one process from `/proc`. Returns `None` if it has exited meanwhile.
@@ -152,6 +152,6 @@ fn device_minor(device: u32) -> u32 {
 
 fn boot_unix_ms() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |age| age.as_millis() as u64);
-    let up = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    now.saturating_sub(up.tv_sec as u64 * 1000 + up.tv_nsec as u64 / 1_000_000)
+    let uptime = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    now.saturating_sub(uptime.tv_sec as u64 * 1000 + uptime.tv_nsec as u64 / 1_000_000)
 }

@@ -85,7 +85,7 @@ impl Executor {
     /// Probes a container once. The probe fails if it takes longer than `limit`. On timeout, or if the future is
     /// dropped, the probe's process and all its descendants are killed.
     pub async fn probe(&self, id: &str, probe: &Probe, limit: Duration) -> ProbeOutcome {
-        let found = match probe {
+        let outcome = match probe {
             Probe::Exec { args } => self.probe_by_exec(id, args, limit).await,
             Probe::Grpc { port, service } => {
                 let check = Box::pin(async {
@@ -117,7 +117,7 @@ impl Executor {
                 timeout(limit, check).await.unwrap_or_else(|_| Err(timeout_message(limit)))
             }
         };
-        let (healthy, mut output) = match found {
+        let (healthy, mut output) = match outcome {
             Ok(output) => (true, output),
             Err(output) => (false, output),
         };

@@ -93,7 +93,7 @@ fn quotactl(directory: &File, operation: c_int, project: u32, quota: &mut libc::
     // `QCMD` of `linux/quota.h`.
     let command = (operation << 8) | PRJQUOTA;
     // SAFETY: the kernel reads or writes this structure, and nothing else of this process.
-    let done = unsafe {
+    let result = unsafe {
         libc::syscall(
             libc::SYS_quotactl_fd,
             directory.as_raw_fd(),
@@ -102,7 +102,7 @@ fn quotactl(directory: &File, operation: c_int, project: u32, quota: &mut libc::
             std::ptr::from_mut(quota),
         )
     };
-    nix::errno::Errno::result(done).map(drop).map_err(Into::into)
+    nix::errno::Errno::result(result).map(drop).map_err(Into::into)
 }
 
 /// Explains the various errors of file systems without project quotas.

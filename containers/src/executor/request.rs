@@ -200,8 +200,9 @@ pub struct Privileges {
 
 pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
     let reject = |reason: String| Err(Error::Invalid { id: request.id.clone(), reason });
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    let is_id = |id: &String| (1..=128).contains(&id.len()) && id.bytes().all(plain) && !id.starts_with('.');
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    let is_id =
+        |id: &String| (1..=128).contains(&id.len()) && id.bytes().all(is_allowed) && !id.starts_with('.');
     if !is_id(&request.id) || !request.sandbox.iter().all(is_id) {
         return reject(
             "the ID must be 1 to 128 letters, digits, '-', '_' and '.', and cannot start with '.'".into(),
@@ -210,7 +211,7 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
     if request.lower_dirs.is_empty() {
         return reject("it has no layers".into());
     }
-    if request.hostname.len() > 64 || !request.hostname.bytes().all(plain) {
+    if request.hostname.len() > 64 || !request.hostname.bytes().all(is_allowed) {
         return reject(format!("{:?} is not a valid hostname of at most 64 bytes", request.hostname));
     }
     if request.args.first().is_none_or(String::is_empty) {
@@ -254,9 +255,9 @@ pub(super) fn check(request: &ContainerRequest) -> Result<(), Error> {
         .iter()
         .filter(|file| !file.has_overrides())
         .map(|file| (&file.target, "secret or config"));
-    for (target, what) in files.chain(request.api_socket_paths.iter().map(|target| (target, "socket"))) {
+    for (target, kind) in files.chain(request.api_socket_paths.iter().map(|target| (target, "socket"))) {
         if !is_target(target) || target.ends_with('/') || Path::new(target).starts_with("/proc") {
-            return reject(format!("{target:?} is not a valid path for a {what}"));
+            return reject(format!("{target:?} is not a valid path for a {kind}"));
         }
     }
     if request.log_options.driver == LogDriver::Journald && !Path::new(JOURNAL_SOCKET).exists() {

@@ -32,12 +32,12 @@ impl OciRuntime {
     /// If it is not a runtime that can be used on this machine; the message suggests the fix.
     pub(super) async fn find(path: &Path, layout: Option<&CgroupLayout>) -> Result<Self, String> {
         let unusable =
-            |why: String| format!("the container runtime {} cannot be used: {why}", path.display());
+            |reason: String| format!("the container runtime {} cannot be used: {reason}", path.display());
         if !path.is_absolute() {
             return Err(unusable(format!("not an absolute path: {FIX_HINT}")));
         }
-        let stdout = version(path).await.map_err(|why| unusable(format!("{why}: {FIX_HINT}")))?;
-        let (name, found) = read_version(&stdout).ok_or_else(|| {
+        let stdout = version(path).await.map_err(|reason| unusable(format!("{reason}: {FIX_HINT}")))?;
+        let (name, installed_version) = read_version(&stdout).ok_or_else(|| {
             let line: String = stdout.lines().next().unwrap_or_default().chars().take(100).collect();
             unusable(format!("unsupported runtime (--version printed {line:?}): {FIX_HINT}"))
         })?;
@@ -45,11 +45,11 @@ impl OciRuntime {
             .iter()
             .find(|(known, _)| *known == name)
             .map_or([0, 0], |(_, min_version)| *min_version);
-        if found < min_version {
+        if installed_version < min_version {
             let [major, minor] = min_version;
             return Err(unusable(format!(
                 "{name} {}.{} is too old: install version {major}.{minor} or later",
-                found[0], found[1]
+                installed_version[0], installed_version[1]
             )));
         }
         let Some(layout) = layout else {
@@ -66,7 +66,10 @@ impl OciRuntime {
                     .into(),
             ));
         }
-        Ok(Self { path: path.into(), name: format!("{name} {}.{}", found[0], found[1]) })
+        Ok(Self {
+            path: path.into(),
+            name: format!("{name} {}.{}", installed_version[0], installed_version[1]),
+        })
     }
 
     /// The reason why this runtime cannot create a container, with the fix; `None` if it can.
@@ -109,11 +112,11 @@ async fn version(path: &Path) -> Result<String, String> {
 fn read_version(stdout: &str) -> Option<(&'static str, [u32; 2])> {
     let mut tokens = stdout.split_whitespace();
     let name = tokens.next()?;
-    let (known, _) = SUPPORTED_RUNTIMES.into_iter().find(|(known, _)| *known == name)?;
-    let number = tokens.find(|word| word.starts_with(|c: char| c.is_ascii_digit()))?;
+    let (runtime_name, _) = SUPPORTED_RUNTIMES.into_iter().find(|(runtime_name, _)| *runtime_name == name)?;
+    let number = tokens.find(|token| token.starts_with(|c: char| c.is_ascii_digit()))?;
     let mut parts = number.split(|c: char| !c.is_ascii_digit());
     let mut next = || parts.next()?.parse().ok();
-    Some((known, [next()?, next()?]))
+    Some((runtime_name, [next()?, next()?]))
 }
 
 #[cfg(test)]

@@ -140,9 +140,9 @@ impl Executor {
             let trash = inner.trash.reserve_path().await;
             run_blocking(move || {
                 let _guard = SETUP_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-                for found in fs::read_dir(&memory_dir).into_iter().flatten().flatten() {
+                for dir_entry in fs::read_dir(&memory_dir).into_iter().flatten().flatten() {
                     // Not every entry is a mount. One that stays mounted fails the removal below.
-                    let _ = umount2(&found.path(), MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
+                    let _ = umount2(&dir_entry.path(), MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
                 }
                 remove_directory(&memory_dir)?;
                 trash.take(&disk_dir)?;
@@ -170,12 +170,12 @@ impl Executor {
     /// Deletes the sandboxes that a previous daemon left behind.
     pub(super) async fn delete_unused_sandboxes(&self) {
         let parents = parent_directories(&self.inner.config);
-        let all: BTreeSet<String> = run_blocking(move || {
-            let found = parents.iter().flat_map(fs::read_dir).flatten().flatten();
-            found.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+        let sandbox_names: BTreeSet<String> = run_blocking(move || {
+            let dir_entries = parents.iter().flat_map(fs::read_dir).flatten().flatten();
+            dir_entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
         })
         .await;
-        for sandbox in all {
+        for sandbox in sandbox_names {
             self.delete_sandbox_if_unused(&sandbox).await;
         }
     }
@@ -186,8 +186,8 @@ fn parent_directories(config: &Config) -> [PathBuf; 2] {
 }
 
 fn has_file_system(path: &Path) -> bool {
-    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
-    device(path).is_some_and(|own| Some(own) != path.parent().and_then(device))
+    let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
+    device(path).is_some_and(|path_device| Some(path_device) != path.parent().and_then(device))
 }
 
 fn mount_tmpfs(path: &Path, size_bytes: u64) -> io::Result<()> {

@@ -82,8 +82,8 @@ fn read_line(pipe: &mut (impl Read + AsFd), deadline: Instant) -> io::Result<Vec
     let mut line = Vec::new();
     let mut buffer = [0; 4096];
     while !line.ends_with(b"\n") && line.len() <= LINE_MAX {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let timeout = Timespec::try_from(left).map_err(io::Error::other)?;
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let timeout = Timespec::try_from(remaining).map_err(io::Error::other)?;
         let mut watched = [PollFd::new(&*pipe, PollFlags::IN)];
         if rustix::event::poll(&mut watched, Some(&timeout))? == 0 {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the container did not start in time"));

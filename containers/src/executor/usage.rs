@@ -97,10 +97,11 @@ impl Executor {
         let executor = self.clone();
         run_blocking(move || {
             let path = executor.inner.config.cgroup_parent.clone();
-            let all = executor.inner.cgroup_layout.clone().map(|layout| Cgroup { layout, path });
+            let parent_cgroup = executor.inner.cgroup_layout.clone().map(|layout| Cgroup { layout, path });
             UsageSample {
                 // This cgroup may be removed and recreated, so its files are not cached.
-                total: all.map(|all| all.usage_reader(&mut OpenFiles::default()).basic_usage()),
+                total: parent_cgroup
+                    .map(|parent_cgroup| parent_cgroup.usage_reader(&mut OpenFiles::default()).basic_usage()),
                 by_container: executor.sample_containers(),
             }
         })
@@ -158,7 +159,7 @@ impl Executor {
     }
 
     fn sample_containers(&self) -> BTreeMap<String, Usage> {
-        let mut all = self.filter_map_entries(|entry| {
+        let mut samples = self.filter_map_entries(|entry| {
             let usage = entry.with_usage_reader(|usage_reader| usage_reader.basic_usage())?;
             entry.sampled_cpu_ns.fetch_max(usage.cpu_ns, Ordering::Relaxed);
             Some(usage)
@@ -169,31 +170,31 @@ impl Executor {
             let (sum, is_running) = sandboxes.entry(sandbox.id.clone()).or_default();
             // Exited containers keep counting, so that the CPU time never falls.
             sum.cpu_ns += entry.total_cpu_ns();
-            if let Some(usage) = all.remove(&entry.id) {
+            if let Some(usage) = samples.remove(&entry.id) {
                 sum.memory_bytes += usage.memory_bytes;
                 sum.pids += usage.pids;
                 *is_running = true;
             }
         }
-        all.extend(
+        samples.extend(
             sandboxes.into_iter().filter_map(|(id, (sum, is_running))| is_running.then_some((id, sum))),
         );
-        all
+        samples
     }
 
     /// Calls `read` for each container, and collects the results that are not `None`.
     fn filter_map_entries<T>(&self, read: impl Fn(&ContainerEntry) -> Option<T>) -> BTreeMap<String, T> {
         let entries: Vec<Arc<ContainerEntry>> = self.lock_entries().values().cloned().collect();
         let cached_max = max_cached_containers(getrlimit(Resource::Nofile).current);
-        let mut found = BTreeMap::new();
+        let mut results = BTreeMap::new();
         for entry in entries {
             let Some(value) = read(&entry) else { continue };
-            if found.len() >= cached_max {
+            if results.len() >= cached_max {
                 entry.stat_files.close(|| ());
             }
-            found.insert(entry.id.clone(), value);
+            results.insert(entry.id.clone(), value);
         }
-        found
+        results
     }
 }
 
@@ -229,9 +230,9 @@ impl NetworkDevices {
 fn parse_net_dev(table: &str) -> NetworkTraffic {
     let devices =
         table.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| name.trim() != "lo");
-    devices.fold(NetworkTraffic::default(), |sum, (_, numbers)| {
-        let mut numbers = numbers.split_whitespace().map(|word| word.parse().unwrap_or(0));
-        let (received, sent): (Option<u64>, Option<u64>) = (numbers.next(), numbers.nth(7));
+    devices.fold(NetworkTraffic::default(), |sum, (_, counters)| {
+        let mut counters = counters.split_whitespace().map(|field| field.parse().unwrap_or(0));
+        let (received, sent): (Option<u64>, Option<u64>) = (counters.next(), counters.nth(7));
         NetworkTraffic {
             received_bytes: sum.received_bytes + received.unwrap_or(0),
             sent_bytes: sum.sent_bytes + sent.unwrap_or(0),

@@ -44,16 +44,16 @@ impl FromStr for UserIds {
 }
 
 impl UserIds {
-    /// The first range that overlaps none of `taken`.
-    pub(super) fn find_free_range(self, taken: impl Iterator<Item = IdRange>) -> Option<IdRange> {
-        let taken: BTreeSet<u32> = taken.map(|ids| ids.first).collect();
+    /// The first range that overlaps none of `used_ranges`.
+    pub(super) fn find_free_range(self, used_ranges: impl Iterator<Item = IdRange>) -> Option<IdRange> {
+        let used_ranges: BTreeSet<u32> = used_ranges.map(|ids| ids.first).collect();
         let firsts =
             (0..self.count / IDS_PER_CONTAINER).map(|index| self.first_host_id + index * IDS_PER_CONTAINER);
         let free = |first: &u32| {
             // If the configured first ID has changed, a previously allocated range may overlap two current ranges.
-            let (below, above) =
+            let (overlap_min, overlap_max) =
                 (first.saturating_sub(IDS_PER_CONTAINER - 1), first.saturating_add(IDS_PER_CONTAINER - 1));
-            taken.range(below..=above).next().is_none()
+            used_ranges.range(overlap_min..=overlap_max).next().is_none()
         };
         firsts.into_iter().find(free).map(|first| IdRange { first, count: IDS_PER_CONTAINER })
     }

@@ -82,10 +82,10 @@ impl ImageWriter {
         options: &PackOptions,
         report: &(dyn Fn(u64) -> io::Result<()> + Sync),
     ) -> Result<PackedLayer> {
-        let (inner, what) = (&self.store.inner, || "write a layer".to_owned());
+        let (inner, context) = (&self.store.inner, || "write a layer".to_owned());
         let mut blob = self.store.begin_blob(inner.limits.blob_bytes)?;
         let diff_id = self.store.add_layer(|root| {
-            let (reader, writer) = io::pipe().io_context(what)?;
+            let (reader, writer) = io::pipe().io_context(context)?;
             let _ = rustix::pipe::fcntl_setpipe_size(&writer, 1 << 20);
             std::thread::scope(|scope| {
                 let packer =
@@ -105,7 +105,7 @@ impl ImageWriter {
                     _ => unpacked,
                 }
             })
-            .io_context(what)
+            .io_context(context)
         })?;
         Ok(PackedLayer { diff_id, blob_bytes: blob.size(), blob: blob.commit(None)? })
     }

@@ -43,8 +43,8 @@ pub fn is_builtin(reference: &Reference) -> bool {
 impl Store {
     /// The built-in image with the tag of `reference`, created if necessary.
     pub(super) fn ensure_builtin_image(&self, reference: &Reference) -> Result<Image> {
-        let known = TAGS.iter().any(|(tag, _)| reference.tag() == Some(tag));
-        if !known && reference.tag().is_some() {
+        let is_known_tag = TAGS.iter().any(|(tag, _)| reference.tag() == Some(tag));
+        if !is_known_tag && reference.tag().is_some() {
             let tags = TAGS.map(|(tag, _)| tag).join(", ");
             return Err(Error::NotFound(format!(
                 "{} (the built-in image has the tags {tags})",
@@ -99,8 +99,9 @@ impl Store {
     /// Whether the image contains the demo binary of this rswarm version rather than an older one.
     pub(super) fn builtin_is_current(&self, index: &Index, image: &Digest) -> bool {
         let layers = index.images.get(image).map_or(&[][..], |record| &record.layers);
-        let own = &LAYER_DIGEST_AND_SIZE.0;
-        layers.iter().all(|layer| layer.diff_id == *own) && self.layer_path(own).is_dir()
+        let builtin_digest = &LAYER_DIGEST_AND_SIZE.0;
+        layers.iter().all(|layer| layer.diff_id == *builtin_digest)
+            && self.layer_path(builtin_digest).is_dir()
     }
 
     fn add_version(&self, tag: &str, version: &str) -> Result<(Reference, Digest, ImageRecord)> {

@@ -61,53 +61,53 @@ impl Store {
                 return Err(Error::Shared(name.into()));
             }
             // A service and a local user may both have given the image this name.
-            let matches_name = |given: &Reference| match &reference {
+            let matches_name = |stored: &Reference| match &reference {
                 Some(requested) => {
-                    given == requested || given.is_tag_and_digest() && given.without_digest() == *requested
+                    stored == requested || stored.is_tag_and_digest() && stored.without_digest() == *requested
                 }
                 None => false,
             };
             let is_name =
-                index.references.iter().any(|(given, image)| *image == digest && matches_name(given));
+                index.references.iter().any(|(stored, image)| *image == digest && matches_name(stored));
             let is_removed =
-                |given: &Reference, image: &Digest| *image == digest && (!is_name || matches_name(given));
+                |stored: &Reference, image: &Digest| *image == digest && (!is_name || matches_name(stored));
             let last =
-                index.references.iter().all(|(given, image)| *image != digest || is_removed(given, image));
+                index.references.iter().all(|(stored, image)| *image != digest || is_removed(stored, image));
             let leases = if self.is_kept_elsewhere(&digest)? { BTreeMap::new() } else { self.leases()? };
-            let held = leases.values().any(|image| *image == digest);
+            let is_leased = leases.values().any(|image| *image == digest);
             let holders =
                 leases.iter().filter(|(_, image)| **image == digest).map(|(holder, _)| holder.clone());
             let holders: Vec<String> = holders.chain(retained::services(index, &in_use, &digest)).collect();
             if last && !holders.is_empty() && !force {
                 return Err(Error::InUse { image: name.into(), holders: holders.join(", ") });
             }
-            index.references.retain(|given, image| !is_removed(given, image));
+            index.references.retain(|stored, image| !is_removed(stored, image));
             if last {
-                index.remove_image(&digest, held);
+                index.remove_image(&digest, is_leased);
             }
             Ok(())
         })?;
         self.sweep_unreferenced()
     }
 
-    /// Removes images that have no name and are not in use, or with `all` every image that is not in use.
+    /// Removes images that have no name and are not in use, or with `include_tagged` every image that is not in use.
     /// Then removes blobs and layers that belong to no image.
-    pub fn prune(&self, all: bool) -> Result<PruneResult> {
-        self.prune_if(all, |_, _| true)
+    pub fn prune(&self, include_tagged: bool) -> Result<PruneResult> {
+        self.prune_if(include_tagged, |_, _| true)
     }
 
     /// Like [`Store::prune`], but removes only images for which `unwanted` returns true.
     pub fn prune_if(
         &self,
-        all: bool,
+        include_tagged: bool,
         unwanted: impl Fn(&Image, &ImageConfig) -> bool,
     ) -> Result<PruneResult> {
         let named_by_services = self.service_images();
         let (images, in_use) = self.update(|index| {
-            let named: BTreeSet<Digest> =
-                if all { BTreeSet::new() } else { index.references.values().cloned().collect() };
-            let held: BTreeSet<Digest> = self.leases()?.into_values().collect();
-            let free = |digest: &&Digest| !named.contains(digest) && !held.contains(digest);
+            let tagged: BTreeSet<Digest> =
+                if include_tagged { BTreeSet::new() } else { index.references.values().cloned().collect() };
+            let leased: BTreeSet<Digest> = self.leases()?.into_values().collect();
+            let free = |digest: &&Digest| !tagged.contains(digest) && !leased.contains(digest);
             let free: Vec<Image> =
                 index.images.keys().filter(free).map(|digest| index.image(digest)).collect();
             // An image with a damaged configuration cannot be used.
@@ -194,11 +194,11 @@ impl Store {
             return Ok(SweepResult { is_deferred: true, ..SweepResult::default() });
         };
         let index = self.in_namespace(None).update(|index| {
-            let held: BTreeSet<Digest> = self.leases()?.into_values().collect();
+            let leased: BTreeSet<Digest> = self.leases()?.into_values().collect();
             for images in
                 index.namespaces.values_mut().map(|part| &mut part.images).chain([&mut index.images])
             {
-                images.retain(|digest, record| !record.condemned || held.contains(digest));
+                images.retain(|digest, record| !record.condemned || leased.contains(digest));
             }
             Ok(index.clone())
         })?;

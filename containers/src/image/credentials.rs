@@ -89,7 +89,7 @@ pub fn find_all(registries: &RegistrySettings, registry: &str) -> Vec<Credential
     {
         return vec![credentials.clone()];
     }
-    let own = registries
+    let stored_login = registries
         .login_file
         .as_deref()
         .and_then(|file| registries.login_encryption.read_logins(file).ok())
@@ -102,13 +102,13 @@ pub fn find_all(registries: &RegistrySettings, registry: &str) -> Vec<Credential
             .or_else(|| config.stored_credentials(registry))
     });
     let shared = registries.cluster_credentials.iter().find(|(key, _)| is_same_registry(key, registry));
-    let mut all = Vec::new();
-    for credentials in own.into_iter().chain(docker).chain(shared.map(|(_, found)| found.clone())) {
-        if !all.contains(&credentials) {
-            all.push(credentials);
+    let mut candidates = Vec::new();
+    for credentials in stored_login.into_iter().chain(docker).chain(shared.map(|(_, found)| found.clone())) {
+        if !candidates.contains(&credentials) {
+            candidates.push(credentials);
         }
     }
-    all
+    candidates
 }
 
 /// Stores a username and password for `registry` in `file`, which only its owner can read.
@@ -218,9 +218,9 @@ impl DockerConfig {
 
     /// The name of the helper for a registry's credentials.
     fn credential_helper(&self, registry: &str) -> Option<String> {
-        let own =
+        let registry_helper =
             self.helpers.iter().find(|(key, _)| is_same_registry(key, registry)).map(|(_, helper)| helper);
-        own.or(Some(&self.store)).filter(|name| !name.is_empty()).cloned()
+        registry_helper.or(Some(&self.store)).filter(|name| !name.is_empty()).cloned()
     }
 }
 

@@ -52,15 +52,15 @@ pub(super) fn cidr_contains(network: &str, address: IpAddr) -> bool {
         let (base, length) = network.split_once('/')?;
         Some((base.parse::<IpAddr>().ok()?, length.parse::<u32>().ok()?))
     };
-    let same = |one: u128, other: u128, unused: Option<u32>| {
+    let has_same_prefix = |one: u128, other: u128, unused: Option<u32>| {
         unused.is_some_and(|unused| (one ^ other).checked_shr(unused).unwrap_or(0) == 0)
     };
     match (parse(), address) {
         (Some((IpAddr::V4(base), length)), IpAddr::V4(address)) => {
-            same(base.to_bits().into(), address.to_bits().into(), 32_u32.checked_sub(length))
+            has_same_prefix(base.to_bits().into(), address.to_bits().into(), 32_u32.checked_sub(length))
         }
         (Some((IpAddr::V6(base), length)), IpAddr::V6(address)) => {
-            same(base.to_bits(), address.to_bits(), 128_u32.checked_sub(length))
+            has_same_prefix(base.to_bits(), address.to_bits(), 128_u32.checked_sub(length))
         }
         _ => false,
     }

@@ -30,7 +30,7 @@ impl Store {
     pub fn evictable_images(&self, needed: &[Reference]) -> Result<Vec<EvictableImage>> {
         let index = self.load_index()?;
         let leased: BTreeSet<Digest> = self.leases()?.into_values().collect();
-        let mut found = Vec::new();
+        let mut candidates = Vec::new();
         for (digest, record) in &index.images {
             let is_needed =
                 leased.contains(digest) || needed.iter().any(|name| resolves_to(&index, name, digest));
@@ -43,10 +43,10 @@ impl Store {
             }
             let added = self.blob_path(digest).metadata().and_then(|manifest| manifest.modified());
             let added = added.unwrap_or(SystemTime::UNIX_EPOCH);
-            found.push(EvictableImage { image: index.image(digest), user_names, added_at: added });
+            candidates.push(EvictableImage { image: index.image(digest), user_names, added_at: added });
         }
-        found.sort_by_key(|evictable| evictable.added_at);
-        Ok(found)
+        candidates.sort_by_key(|evictable| evictable.added_at);
+        Ok(candidates)
     }
 
     /// Removes an image, unless it has been used, named or loaded since it was found. Returns whether it was removed,

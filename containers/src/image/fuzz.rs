@@ -59,8 +59,8 @@ pub fn reference(bytes: &[u8]) {
 pub fn challenge(bytes: &[u8]) {
     let _ = auth::parse_token(bytes);
     let Ok(header) = str::from_utf8(bytes) else { return };
-    let found = auth::parse_challenges(header);
-    let tokens: usize = found.iter().map(|challenge| 1 + challenge.params.len()).sum();
+    let challenges = auth::parse_challenges(header);
+    let tokens: usize = challenges.iter().map(|challenge| 1 + challenge.params.len()).sum();
     assert!(tokens <= header.len(), "parsed more tokens than the header has bytes");
 }
 

@@ -72,8 +72,8 @@ impl IncomingBlobs {
 }
 
 impl ProgressPublisher {
-    pub fn set_progress(&self, bytes: u64, whole: bool) {
-        self.so_far.send_replace(BlobProgress { bytes, is_complete: whole });
+    pub fn set_progress(&self, bytes: u64, is_complete: bool) {
+        self.so_far.send_replace(BlobProgress { bytes, is_complete });
     }
 }
 
@@ -129,8 +129,8 @@ impl IncomingBlobReader {
         self.wait_until(|so_far| so_far.is_complete).map(drop)
     }
 
-    fn wait_until(&mut self, enough: impl FnMut(&BlobProgress) -> bool) -> io::Result<BlobProgress> {
-        let progress = self.runtime.block_on(self.blob.so_far.wait_for(enough));
+    fn wait_until(&mut self, is_ready: impl FnMut(&BlobProgress) -> bool) -> io::Result<BlobProgress> {
+        let progress = self.runtime.block_on(self.blob.so_far.wait_for(is_ready));
         let broken = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the download was interrupted");
         progress.map(|progress| *progress).map_err(broken)
     }

@@ -59,11 +59,11 @@ impl Index {
             return Some(digest.clone());
         }
         let pinned = reference.with_digest_only(reference.digest()?.clone());
-        let has = |(_, record): &(&Digest, &ImageRecord)| record.repo_digests.contains(&pinned);
+        let has_digest = |(_, record): &(&Digest, &ImageRecord)| record.repo_digests.contains(&pinned);
         let by_name = |digest: &Digest| {
             self.references.iter().any(|(name, image)| image == digest && name.name() == reference.name())
         };
-        match self.images.iter().find(has) {
+        match self.images.iter().find(has_digest) {
             Some((digest, _)) => Some(digest.clone()),
             None => reference.digest().filter(|digest| by_name(digest)).cloned(),
         }
@@ -108,19 +108,19 @@ impl Index {
         if !(4..=64).contains(&id.len()) || !id.bytes().all(|b| b.is_ascii_hexdigit()) {
             return Ok(None);
         }
-        let fits = |(digest, record): &(&Digest, &ImageRecord)| {
+        let matches_id = |(digest, record): &(&Digest, &ImageRecord)| {
             digest.hex().starts_with(&id) || record.config.hex().starts_with(&id)
         };
-        let mut found = self.images.iter().filter(fits).map(|(digest, _)| digest);
-        match (found.next(), found.next()) {
+        let mut matching = self.images.iter().filter(matches_id).map(|(digest, _)| digest);
+        match (matching.next(), matching.next()) {
             (Some(_), Some(_)) => Err(Error::Ambiguous(text.into())),
-            (found, _) => Ok(found.cloned()),
+            (matching, _) => Ok(matching.cloned()),
         }
     }
 
     /// Removes an image's record, or marks it for later removal while a lease exists.
-    pub fn remove_image(&mut self, digest: &Digest, held: bool) {
-        if held {
+    pub fn remove_image(&mut self, digest: &Digest, is_leased: bool) {
+        if is_leased {
             if let Some(record) = self.images.get_mut(digest) {
                 record.condemned = true;
             }
@@ -133,9 +133,9 @@ impl Index {
     /// If there is no such image. Callers must take the digest from this index.
     pub fn image(&self, digest: &Digest) -> Image {
         let record = self.images.get(digest).expect("references lead to images");
-        let named = self.references.iter().filter(|(_, image)| *image == digest);
+        let image_references = self.references.iter().filter(|(_, image)| *image == digest);
         let references: BTreeSet<Reference> =
-            named.map(|(reference, _)| self.display_name(reference, digest)).collect();
+            image_references.map(|(reference, _)| self.display_name(reference, digest)).collect();
         Image {
             digest: digest.clone(),
             id: record.config.clone(),

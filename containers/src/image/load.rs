@@ -59,32 +59,34 @@ pub(super) struct Manifest {
 }
 
 impl Manifest {
-    pub fn parse(what: &str, bytes: &[u8]) -> Result<Self> {
+    pub fn parse(subject: &str, bytes: &[u8]) -> Result<Self> {
         serde_json::from_slice(bytes)
-            .or_else(|error| rejected_error(what, format!("invalid manifest: {error}")))
+            .or_else(|error| rejected_error(subject, format!("invalid manifest: {error}")))
     }
 
     /// The index's entry for a platform.
-    pub fn for_platform(&self, what: &str, wanted: &Platform) -> Result<&Descriptor> {
+    pub fn for_platform(&self, subject: &str, target_platform: &Platform) -> Result<&Descriptor> {
         // Attestations and the like are listed as manifests for an unknown platform.
-        let real =
+        let is_image =
             |entry: &&Descriptor| entry.platform.as_ref().is_none_or(|platform| platform.os != "unknown");
-        let offers: Vec<&Descriptor> = self.manifests.iter().filter(real).collect();
-        let fit =
-            |entry: &&&Descriptor| entry.platform.as_ref().and_then(|offered| wanted.match_rank(offered));
+        let offers: Vec<&Descriptor> = self.manifests.iter().filter(is_image).collect();
+        let fit = |entry: &&&Descriptor| {
+            entry.platform.as_ref().and_then(|offered| target_platform.match_rank(offered))
+        };
         let best = offers.iter().filter(|entry| fit(entry).is_some()).min_by_key(fit);
         match (best, &offers[..]) {
             (Some(best), _) => Ok(best),
             (None, [only]) if only.platform.is_none() => Ok(only),
             (None, []) => rejected_error(
-                what,
+                subject,
                 "the manifest lists no images; if it uses Docker's deprecated schema 1, push the image again",
             ),
             (None, _) => {
                 let platform = |entry: &&Descriptor| entry.platform.clone().unwrap_or_default().to_string();
                 let offered: Vec<String> = offers.iter().map(platform).take(20).collect();
-                let why = format!("no matching manifest for {wanted} (available: {})", offered.join(", "));
-                rejected_error(what, why)
+                let reason =
+                    format!("no matching manifest for {target_platform} (available: {})", offered.join(", "));
+                rejected_error(subject, reason)
             }
         }
     }
@@ -235,7 +237,7 @@ impl Store {
             for (manifest, references) in &mut images {
                 let parsed =
                     Manifest::parse("a manifest of the archive", &self.read_verified_blob(manifest)?)?;
-                if parsed.config.is_some_and(|own| own.digest == *config) {
+                if parsed.config.is_some_and(|descriptor| descriptor.digest == *config) {
                     let names: Vec<Reference> =
                         repo_tags.iter().flatten().map(|tag| tag.parse()).collect::<Result<_, _>>()?;
                     references.extend(names);
@@ -311,24 +313,29 @@ impl Store {
 
     fn oci_images(&self, contents: &ArchiveContents) -> Result<Vec<(Digest, Vec<Reference>)>> {
         let Some((digest, _)) = contents.find("index.json") else {
-            let why = "it is neither a docker archive (no manifest.json) nor an OCI layout (no index.json)";
-            return rejected_error("the archive", why);
+            let reason =
+                "it is neither a docker archive (no manifest.json) nor an OCI layout (no index.json)";
+            return rejected_error("the archive", reason);
         };
-        let what = "index.json of the archive";
-        let index = Manifest::parse(what, &self.read_verified_blob(digest)?)?;
+        let subject = "index.json of the archive";
+        let index = Manifest::parse(subject, &self.read_verified_blob(digest)?)?;
         if index.manifests.len() > IMAGES_MAX {
-            return rejected_error(what, format!("too many images (maximum {IMAGES_MAX})"));
+            return rejected_error(subject, format!("too many images (maximum {IMAGES_MAX})"));
         }
         let mut images: Vec<(Digest, Vec<Reference>)> = Vec::new();
-        let (several, ours) = (index.manifests.len() > 1, Platform::host());
+        let (has_multiple, host_platform) = (index.manifests.len() > 1, Platform::host());
         for entry in &index.manifests {
             // If the index has images for several platforms, only this machine's are loaded.
-            if several && entry.platform.as_ref().is_some_and(|platform| ours.match_rank(platform).is_none())
+            if has_multiple
+                && entry
+                    .platform
+                    .as_ref()
+                    .is_some_and(|platform| host_platform.match_rank(platform).is_none())
             {
                 continue;
             }
             // Signatures, SBOMs and other artifacts may accompany the image.
-            if several && !self.is_image(entry)? {
+            if has_multiple && !self.is_image(entry)? {
                 continue;
             }
             let reference = entry.annotations.as_ref().and_then(name);
@@ -339,7 +346,7 @@ impl Store {
             }
         }
         if images.is_empty() {
-            index.for_platform(what, &ours)?;
+            index.for_platform(subject, &host_platform)?;
         }
         Ok(images)
     }
@@ -364,25 +371,25 @@ impl Store {
 
     /// Resolves an index entry to the manifest for this platform, through at most one nested index.
     fn resolve_platform_manifest(&self, entry: &Descriptor) -> Result<Digest> {
-        let what = format!("manifest {}", entry.digest);
+        let subject = format!("manifest {}", entry.digest);
         if !self.has_blob(&entry.digest) {
-            return rejected_error(what, "not found in the archive");
+            return rejected_error(subject, "not found in the archive");
         }
-        let manifest = Manifest::parse(&what, &self.read_verified_blob(&entry.digest)?)?;
+        let manifest = Manifest::parse(&subject, &self.read_verified_blob(&entry.digest)?)?;
         match manifest.config {
             Some(_) => Ok(entry.digest.clone()),
-            None => Ok(manifest.for_platform(&what, &Platform::host())?.digest.clone()),
+            None => Ok(manifest.for_platform(&subject, &Platform::host())?.digest.clone()),
         }
     }
 
     /// Checks that all blobs of an image are present, and unpacks its layers.
     pub(super) fn verify_and_unpack(&self, manifest: &Digest, _adding: &AddLock) -> Result<ImageRecord> {
-        let what = format!("manifest {manifest}");
+        let subject = format!("manifest {manifest}");
         if !self.has_blob(manifest) {
-            return rejected_error(what, "it is missing");
+            return rejected_error(subject, "it is missing");
         }
-        let parsed = Manifest::parse(&what, &self.read_verified_blob(manifest)?)?;
-        let (record, layers) = self.build_record(&what, &parsed)?;
+        let parsed = Manifest::parse(&subject, &self.read_verified_blob(manifest)?)?;
+        let (record, layers) = self.build_record(&subject, &parsed)?;
         unpack_all(self, &dedup_layers(layers, Clone::clone))?;
         Ok(record)
     }
@@ -390,23 +397,23 @@ impl Store {
     /// The record of an image, and for each layer its blob and the digest of its unpacked content.
     pub(super) fn build_record(
         &self,
-        what: &str,
+        subject: &str,
         manifest: &Manifest,
     ) -> Result<(ImageRecord, Vec<(Digest, Digest)>)> {
-        let Some(config) = &manifest.config else { return rejected_error(what, "not an image manifest") };
+        let Some(config) = &manifest.config else { return rejected_error(subject, "not an image manifest") };
         for blob in manifest.layers.iter().chain([config]) {
             if !self.has_blob(&blob.digest) {
-                return rejected_error(what, format!("blob {} is missing", blob.digest));
+                return rejected_error(subject, format!("blob {} is missing", blob.digest));
             }
         }
         let (details, diff_ids) = config::parse(&config.digest, &self.read_verified_blob(&config.digest)?)?;
         if diff_ids.len() != manifest.layers.len() {
-            let why = format!(
+            let reason = format!(
                 "the manifest has {} layers, but the image configuration has {}",
                 manifest.layers.len(),
                 diff_ids.len()
             );
-            return rejected_error(what, why);
+            return rejected_error(subject, reason);
         }
         let layers: Vec<(Digest, Digest)> =
             manifest.layers.iter().map(|layer| layer.digest.clone()).zip(diff_ids).collect();

@@ -49,8 +49,8 @@ impl LoginEncryption {
             .ok_or_else(|| io::Error::other("this manager is locked; run `rswarm unlock`"))
     }
 
-    pub(super) fn write_logins(&self, file: &Path, plain: &[u8]) -> io::Result<()> {
-        store_logins(file, plain, &self.cipher())
+    pub(super) fn write_logins(&self, file: &Path, plaintext: &[u8]) -> io::Result<()> {
+        store_logins(file, plaintext, &self.cipher())
     }
 
     fn cipher(&self) -> MutexGuard<'_, Cipher> {
@@ -65,13 +65,13 @@ fn decode(bytes: &[u8], cipher: &Cipher) -> Option<Vec<u8>> {
     }
 }
 
-fn store_logins(file: &Path, plain: &[u8], cipher: &Cipher) -> io::Result<()> {
+fn store_logins(file: &Path, plaintext: &[u8], cipher: &Cipher) -> io::Result<()> {
     let new = file.with_extension("new");
     let _ = std::fs::remove_file(&new);
     let mut out = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&new)?;
     match cipher {
-        Some(cipher) => out.write_all(&[MAGIC, &cipher.encrypt(plain)].concat())?,
-        None => out.write_all(plain)?,
+        Some(cipher) => out.write_all(&[MAGIC, &cipher.encrypt(plaintext)].concat())?,
+        None => out.write_all(plaintext)?,
     }
     out.sync_all()?;
     std::fs::rename(&new, file)?;

@@ -96,12 +96,12 @@ impl Store {
         registries: &RegistrySettings,
     ) -> Result<ResolvedImage, NotFound> {
         let hosts = registries.candidate_hosts(reference.registry());
-        let mut why =
+        let mut not_found =
             NotFound { is_confirmed_missing: false, error_message: "no registry was contacted".into() };
         for host in &hosts {
             let is_mirror = host != reference.registry();
             if let Some(error_message) = registries.unresponsive_hosts.error_message(host) {
-                why = NotFound { is_confirmed_missing: false, error_message };
+                not_found = NotFound { is_confirmed_missing: false, error_message };
                 continue;
             }
             match self
@@ -115,10 +115,10 @@ impl Store {
             {
                 Ok(found) => return Ok(found),
                 Err(error) if is_mirror => tracing::info!("mirror {host} failed: {error}"),
-                Err(error) => why = error,
+                Err(error) => not_found = error,
             }
         }
-        Err(why)
+        Err(not_found)
     }
 
     async fn resolve_at_host(

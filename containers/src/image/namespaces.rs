@@ -59,12 +59,14 @@ impl Store {
 
     /// The part of the index that this store reads. Private names take precedence.
     pub(super) fn load_visible_index(&self) -> Result<Index> {
-        let mut whole = self.load_whole_index()?;
-        let own =
-            self.namespace().and_then(|namespace| whole.namespaces.remove(namespace)).unwrap_or_default();
-        let mut visible = self.shared_part(whole);
-        visible.references.extend(own.references);
-        for (digest, mut record) in own.images {
+        let mut whole_index = self.load_whole_index()?;
+        let namespace_index = self
+            .namespace()
+            .and_then(|namespace| whole_index.namespaces.remove(namespace))
+            .unwrap_or_default();
+        let mut visible = self.shared_part(whole_index);
+        visible.references.extend(namespace_index.references);
+        for (digest, mut record) in namespace_index.images {
             record
                 .repo_digests
                 .extend(visible.images.remove(&digest).into_iter().flat_map(|it| it.repo_digests));
@@ -76,9 +78,9 @@ impl Store {
     /// Whether this is a namespace's store, and another part of the index keeps the image's files too.
     pub(super) fn is_kept_elsewhere(&self, digest: &Digest) -> Result<bool> {
         let Some(namespace) = self.namespace() else { return Ok(false) };
-        let mut whole = self.load_whole_index()?;
-        whole.namespaces.remove(namespace);
-        Ok(whole.parts().any(|part| part.images.contains_key(digest)))
+        let mut whole_index = self.load_whole_index()?;
+        whole_index.namespaces.remove(namespace);
+        Ok(whole_index.parts().any(|part| part.images.contains_key(digest)))
     }
 
     /// Only tagged images are shared with all. The others were fetched for services in `default`, possibly with
@@ -86,7 +88,7 @@ impl Store {
     fn shared_part(&self, mut index: Index) -> Index {
         if self.namespace().is_some_and(|namespace| namespace != DEFAULT_NAMESPACE) {
             index.references.retain(|name, _| name.digest().is_none());
-            index.images.retain(|digest, _| index.references.values().any(|named| named == digest));
+            index.images.retain(|digest, _| index.references.values().any(|referenced| referenced == digest));
         }
         index
     }

@@ -235,11 +235,12 @@ async fn with_permit_timeout(
     size: Option<u64>,
     permit: impl Future<Output = Option<DownloadPermit>>,
 ) -> Option<DownloadPermit> {
-    let more = size.unwrap_or(DOCUMENT_MAX) / DOWNLOAD_RATE_MIN;
-    tokio::time::timeout(PERMIT_TIMEOUT + Duration::from_secs(more), permit).await.ok().flatten()
+    let transfer_secs = size.unwrap_or(DOCUMENT_MAX) / DOWNLOAD_RATE_MIN;
+    tokio::time::timeout(PERMIT_TIMEOUT + Duration::from_secs(transfer_secs), permit).await.ok().flatten()
 }
 
 async fn with_idle_timeout<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let silent = || io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for data from the peer");
-    tokio::time::timeout(IDLE_TIMEOUT, work).await.unwrap_or_else(|_| Err(silent()))
+    let timeout_error =
+        || io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for data from the peer");
+    tokio::time::timeout(IDLE_TIMEOUT, work).await.unwrap_or_else(|_| Err(timeout_error()))
 }

@@ -200,8 +200,8 @@ impl Store {
         let (top, mut manifest) = source.fetch_manifest(None).await?;
         let mut digest = top.clone();
         if manifest.config.is_none() {
-            let what = format!("image `{}`", reference.familiar_string());
-            digest = manifest.for_platform(&what, platform)?.digest.clone();
+            let subject = format!("image `{}`", reference.familiar_string());
+            digest = manifest.for_platform(&subject, platform)?.digest.clone();
             (_, manifest) = source.fetch_manifest(Some(&digest)).await?;
         }
         let Some(config) = manifest.config.clone() else {
@@ -228,12 +228,12 @@ impl Store {
             })
             .await?;
         if diff_ids.len() != manifest.layers.len() {
-            let why = format!(
+            let reason = format!(
                 "the manifest has {} layers, but the image configuration has {}",
                 manifest.layers.len(),
                 diff_ids.len()
             );
-            return rejected_error(format!("manifest {digest}"), why);
+            return rejected_error(format!("manifest {digest}"), reason);
         }
 
         let fetch = |(layer, diff_id): (Descriptor, Digest)| async move {
@@ -465,7 +465,7 @@ impl<'a> PullSource<'a> {
     /// Fetches and stores the manifest for the reference, or the one with the given digest.
     async fn fetch_manifest(&self, digest: Option<&Digest>) -> Result<(Digest, Manifest)> {
         let name = digest.map_or_else(|| self.name(), ToString::to_string);
-        let mut pause = INITIAL_BACKOFF;
+        let mut backoff = INITIAL_BACKOFF;
         let (bytes, permit) = loop {
             let permit = match digest.or(self.reference.digest()) {
                 Some(digest) => match self.fetch_from_peers(digest, None, None).await? {
@@ -493,22 +493,24 @@ impl<'a> PullSource<'a> {
                 }
             }
             drop(permit);
-            wait(&mut pause).await;
+            wait(&mut backoff).await;
         };
-        let got = Digest::compute(&bytes);
-        if let Some(expected) = digest.or(self.reference.digest()).filter(|expected| **expected != got) {
+        let actual_digest = Digest::compute(&bytes);
+        if let Some(expected) =
+            digest.or(self.reference.digest()).filter(|expected| **expected != actual_digest)
+        {
             return rejected_error(
                 format!("manifest {expected}"),
-                format!("digest mismatch: the registry sent {got}"),
+                format!("digest mismatch: the registry sent {actual_digest}"),
             );
         }
-        let manifest = Manifest::parse(&format!("manifest {got}"), &bytes)?;
+        let manifest = Manifest::parse(&format!("manifest {actual_digest}"), &bytes)?;
         let store = self.store.clone();
         self.workers.run(move || store.put_document(&bytes)).await?;
         if let Some(permit) = permit {
             permit.notify_fetched();
         }
-        Ok((got, manifest))
+        Ok((actual_digest, manifest))
     }
 
     /// Fetches a manifest from the registry.
@@ -552,12 +554,12 @@ impl<'a> PullSource<'a> {
                 serde_json::from_slice(&document).into_iter().collect()
             }
         };
-        let real = |platform: &Platform| {
+        let is_valid = |platform: &Platform| {
             !platform.os.is_empty() && !platform.architecture.is_empty() && platform.os != "unknown"
         };
         let mut platforms: Vec<model::Platform> = listed
             .into_iter()
-            .filter(real)
+            .filter(is_valid)
             .map(|platform| model::Platform { os: platform.os, arch: platform.architecture })
             .collect();
         platforms.sort();
@@ -576,11 +578,11 @@ impl<'a> PullSource<'a> {
         if self.store.has_blob(&blob.digest) {
             return Ok(());
         }
-        let what = || format!("blob {}", blob.digest);
+        let subject = || format!("blob {}", blob.digest);
         if blob.size > max {
-            return rejected_error(what(), format!("too large: {} bytes (maximum {max})", blob.size));
+            return rejected_error(subject(), format!("too large: {} bytes (maximum {max})", blob.size));
         }
-        let mut pause = INITIAL_BACKOFF;
+        let mut backoff = INITIAL_BACKOFF;
         loop {
             let PeerFetch::Unavailable(permit) =
                 self.fetch_from_peers(&blob.digest, Some(blob.size), report).await?
@@ -596,7 +598,7 @@ impl<'a> PullSource<'a> {
                     Ok(()) => return Ok(()),
                 }
             }
-            wait(&mut pause).await;
+            wait(&mut backoff).await;
         }
     }
 
@@ -700,7 +702,7 @@ pub(super) fn error_message(error: &RequestError, host: &str) -> String {
 }
 
 /// Sleeps for the backoff delay, and doubles it.
-async fn wait(pause: &mut Duration) {
-    tokio::time::sleep(*pause).await;
-    *pause = (*pause * 2).min(BACKOFF_MAX);
+async fn wait(backoff: &mut Duration) {
+    tokio::time::sleep(*backoff).await;
+    *backoff = (*backoff * 2).min(BACKOFF_MAX);
 }

@@ -116,9 +116,9 @@ struct Pusher<'a> {
 
 impl Pusher<'_> {
     async fn push_all(&self, image: &Image, tag: &str, bytes: &[u8]) -> Result<()> {
-        let what = format!("manifest {}", image.digest);
-        let manifest = Manifest::parse(&what, bytes)?;
-        let Some(config) = &manifest.config else { return rejected_error(what, "not an image manifest") };
+        let subject = format!("manifest {}", image.digest);
+        let manifest = Manifest::parse(&subject, bytes)?;
+        let Some(config) = &manifest.config else { return rejected_error(subject, "not an image manifest") };
         (self.on_progress)(PullProgress::Resolved {
             digest: image.digest.clone(),
             layers: manifest.layers.iter().map(|layer| (layer.digest.clone(), layer.size)).collect(),

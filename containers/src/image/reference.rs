@@ -99,7 +99,7 @@ impl FromStr for Reference {
     type Err = ReferenceError;
 
     fn from_str(text: &str) -> Result<Self, ReferenceError> {
-        let error = |why| ReferenceError { text: text.chars().take(300).collect(), reason: why };
+        let error = |reason| ReferenceError { text: text.chars().take(300).collect(), reason };
         if text.is_empty() {
             return Err(error("it is empty"));
         }

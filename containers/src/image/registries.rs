@@ -77,9 +77,9 @@ impl RegistrySettings {
     /// The same settings with the cluster's credentials for a registry.
     #[must_use]
     pub fn with_cluster_credentials(&self, registry: &str, credentials: Credentials) -> Self {
-        let mut with = self.clone();
-        with.cluster_credentials.insert(registry.to_owned(), credentials);
-        with
+        let mut registries = self.clone();
+        registries.cluster_credentials.insert(registry.to_owned(), credentials);
+        registries
     }
 
     /// The same settings with the credentials that came with a request.
@@ -108,8 +108,8 @@ impl RegistrySettings {
         if username.is_empty() || password.is_empty() || username.contains(':') {
             return Err(registry_error(&host, "a username (without `:`) and a password are required"));
         }
-        let given = Credentials::Basic { username: username.into(), password: password.into() };
-        let remote = RepositoryClient::new(&host, "", "", self, vec![given])?;
+        let login = Credentials::Basic { username: username.into(), password: password.into() };
+        let remote = RepositoryClient::new(&host, "", "", self, vec![login])?;
         remote.ping().await.map_err(|error| match error {
             RequestError::Denied { error_message, .. } => {
                 registry_error(&host, &format!("registry error: {error_message}"))
@@ -136,14 +136,14 @@ impl RegistrySettings {
     /// The credentials for `registry` in the form in which the cluster stores them, if there are any. Blocks while a
     /// credential helper runs.
     pub fn stored_login(&self, registry: &str) -> Option<Vec<u8>> {
-        let form = match credentials::find(self, registry) {
+        let auth_json = match credentials::find(self, registry) {
             Credentials::None => return None,
             Credentials::Basic { username, password } => {
                 json!({ "username": username, "password": password })
             }
             Credentials::Token(token) => json!({ "identitytoken": token }),
         };
-        Some(form.to_string().into_bytes())
+        Some(auth_json.to_string().into_bytes())
     }
 
     /// Adds a registry that is accessed over plain HTTP: a host, a URL or a CIDR range.
@@ -192,8 +192,8 @@ impl RegistrySettings {
     }
 }
 
-fn registry_error(registry: &str, why: &str) -> Error {
-    Error::Login { registry: registry.to_owned(), why: why.to_owned() }
+fn registry_error(registry: &str, reason: &str) -> Error {
+    Error::Login { registry: registry.to_owned(), why: reason.to_owned() }
 }
 
 /// The host of a registry, which users may write with `https://` or as Docker Hub's legacy address.

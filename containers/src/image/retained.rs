@@ -36,13 +36,13 @@ impl Store {
 
     /// Returns the wanted images that are not in the store. Wanted images that are present become resolvable by name,
     /// unless a user has assigned that name to another image.
-    pub fn find_missing_images(&self, wanted: &[(Reference, bool)]) -> Result<Vec<Reference>> {
+    pub fn find_missing_images(&self, required: &[(Reference, bool)]) -> Result<Vec<Reference>> {
         let index = self.load_index()?;
-        let here =
+        let find_local =
             |reference: &Reference| index.images.keys().find(|digest| resolves_to(&index, reference, digest));
         let (mut missing, mut unnamed) = (Vec::new(), Vec::new());
-        for (reference, has_name) in wanted {
-            match here(reference) {
+        for (reference, has_name) in required {
+            match find_local(reference) {
                 None => missing.push(reference.clone()),
                 Some(digest) if *has_name && !index.references.contains_key(&reference.without_digest()) => {
                     if index.find(&reference.without_digest()).as_ref() != Some(digest) {

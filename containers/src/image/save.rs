@@ -112,7 +112,7 @@ fn index_entries(digest: &Digest, kind: &str, size: usize, references: &BTreeSet
     if references.is_empty() {
         return vec![entry];
     }
-    let named = |reference: &Reference| {
+    let named_entry = |reference: &Reference| {
         let mut entry = entry.clone();
         entry["annotations"] = json!({
             "io.containerd.image.name": reference.to_string(),
@@ -120,7 +120,7 @@ fn index_entries(digest: &Digest, kind: &str, size: usize, references: &BTreeSet
         });
         entry
     };
-    references.iter().map(named).collect()
+    references.iter().map(named_entry).collect()
 }
 
 struct ArchiveWriter<W: Write> {
@@ -150,14 +150,14 @@ impl<W: Write> ArchiveWriter<W> {
         if !self.written_blobs.insert(digest.clone()) {
             return Ok(());
         }
-        let what = || format!("write blob {digest} of the archive");
+        let context = || format!("write blob {digest} of the archive");
         let file = store.open_blob(digest).map_err(|_| Error::Refused {
             what: format!("blob {digest}"),
             why: "missing from the image store: remove the image and pull it again".into(),
         })?;
-        let size = file.metadata().io_context(what)?.len();
+        let size = file.metadata().io_context(context)?.len();
         let mut data = HashingReader { inner: file, hasher: Hasher::default() };
-        self.append(&format!("blobs/sha256/{}", digest.hex()), size, &mut data).io_context(what)?;
+        self.append(&format!("blobs/sha256/{}", digest.hex()), size, &mut data).io_context(context)?;
         match data.hasher.finish() == *digest {
             true => Ok(()),
             false => rejected_error(

@@ -23,12 +23,12 @@ pub(super) type AddLock = FileLock;
 pub(super) struct FileLock(File);
 
 impl FileLock {
-    /// Takes the lock. Returns `None` if `how` does not wait and the lock is taken.
-    pub fn take(path: &Path, how: FlockOperation) -> Result<Option<Self>> {
+    /// Takes the lock. Returns `None` if `operation` does not wait and the lock is taken.
+    pub fn take(path: &Path, operation: FlockOperation) -> Result<Option<Self>> {
         let file = File::options().create(true).truncate(false).write(true).open(path);
         let file = file.io_context(|| format!("open {}", path.display()))?;
         loop {
-            match flock(&file, how) {
+            match flock(&file, operation) {
                 Ok(()) => return Ok(Some(Self(file))),
                 Err(Errno::WOULDBLOCK) => return Ok(None),
                 Err(Errno::INTR) => {}

@@ -185,8 +185,8 @@ impl Store {
     }
 
     pub(super) fn resolve_in(&self, index: &Index, name: &str) -> Result<Image> {
-        let named: Result<Reference> = name.parse().map_err(Error::from);
-        if let Ok(reference) = &named
+        let parsed: Result<Reference> = name.parse().map_err(Error::from);
+        if let Ok(reference) = &parsed
             && let Some(digest) = index.find(reference)
         {
             // The binary in the built-in image may change with an upgrade.
@@ -194,7 +194,7 @@ impl Store {
                 return Ok(index.image(&digest));
             }
         }
-        if let Ok(reference) = &named
+        if let Ok(reference) = &parsed
             && builtin::is_builtin(reference)
         {
             return self.in_namespace(None).ensure_builtin_image(reference);
@@ -202,7 +202,7 @@ impl Store {
         if let Some(digest) = index.find_by_id(name)? {
             return Ok(index.image(&digest));
         }
-        named?;
+        parsed?;
         Err(Error::NotFound(name.into()))
     }
 
@@ -210,10 +210,10 @@ impl Store {
     pub fn find_stored_image(&self, name: &str) -> Option<StoredImage> {
         let reference = name.parse::<Reference>().ok()?;
         let index = self.load_visible_index().ok()?;
-        let named = index.find(&reference);
-        let by_service = named.is_some() && !index.references.contains_key(&reference);
+        let by_name = index.find(&reference);
+        let by_service = by_name.is_some() && !index.references.contains_key(&reference);
         let by_id = || index.find_by_id(name).ok().flatten().filter(|_| name.len() >= ID_MIN);
-        let image = index.image(&named.or_else(by_id)?);
+        let image = index.image(&by_name.or_else(by_id)?);
         let pinned = image.repo_digests.iter().find(|pinned| pinned.name() == reference.name());
         let digest = pinned.and_then(|pinned| pinned.digest()).unwrap_or(&image.digest).clone();
         if digest != image.digest {
@@ -325,8 +325,8 @@ impl Store {
         Ok(lock.expect("a blocking flock always acquires the lock"))
     }
 
-    fn lock(&self, name: &str, how: FlockOperation) -> Result<Option<FileLock>> {
-        FileLock::take(&self.inner.directory.join(name), how)
+    fn lock(&self, name: &str, operation: FlockOperation) -> Result<Option<FileLock>> {
+        FileLock::take(&self.inner.directory.join(name), operation)
     }
 
     pub(super) fn load_whole_index(&self) -> Result<Index> {
@@ -448,14 +448,14 @@ impl Store {
     /// Until then its declared size is untrusted, so a very large layer has to wait for [`Store::unpack`].
     pub(super) fn unpack_streaming(
         &self,
-        coming: IncomingBlobReader,
+        incoming: IncomingBlobReader,
         blob: &Digest,
         diff_id: &Digest,
     ) -> Result<()> {
         if self.layer_path(diff_id).is_dir() {
             return Ok(());
         }
-        self.unpack_from(coming, blob, diff_id, self.inner.limits, IncomingBlobReader::wait_complete)
+        self.unpack_from(incoming, blob, diff_id, self.inner.limits, IncomingBlobReader::wait_complete)
     }
 
     fn unpack_from<R: Read>(
@@ -467,12 +467,12 @@ impl Store {
         end: impl FnOnce(&mut R) -> std::io::Result<()>,
     ) -> Result<()> {
         let filled = self.add_layer(|root| {
-            let got = unpack::unpack_layer(&mut from, root, self.inner.xattr_namespace, &limits);
-            match got.and_then(|got| end(&mut from).map(|()| got)) {
-                Ok(got) if got == *diff_id => Ok(got),
-                Ok(got) => rejected_error(
+            let unpacked_digest = unpack::unpack_layer(&mut from, root, self.inner.xattr_namespace, &limits);
+            match unpacked_digest.and_then(|unpacked_digest| end(&mut from).map(|()| unpacked_digest)) {
+                Ok(unpacked_digest) if unpacked_digest == *diff_id => Ok(unpacked_digest),
+                Ok(unpacked_digest) => rejected_error(
                     format!("layer {blob}"),
-                    format!("diff ID mismatch: got {got}, expected {diff_id}"),
+                    format!("diff ID mismatch: got {unpacked_digest}, expected {diff_id}"),
                 ),
                 Err(error) if is_disk_error(&error) => {
                     Err(error).io_context(|| format!("unpack layer {blob}"))

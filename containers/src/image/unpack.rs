@@ -124,8 +124,8 @@ pub fn decompress<'a>(blob: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     })
 }
 
-fn invalid_layer_error(why: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why.into())
+fn invalid_layer_error(reason: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
 /// Formats an error, with a readable message for a truncated layer.
@@ -293,12 +293,12 @@ impl<'a> Unpacker<'a> {
         name: &[u8],
         data: &mut impl Read,
     ) -> io::Result<()> {
-        let found = existing_kind(parent, name)?;
-        if found.is_some() && entry.kind != Kind::Directory {
+        let existing = existing_kind(parent, name)?;
+        if existing.is_some() && entry.kind != Kind::Directory {
             // The replaced entry may have been an ancestor of the cached directory.
             self.last_directory = None;
         }
-        match (found, entry.kind) {
+        match (existing, entry.kind) {
             (None, _) | (Some(ExistingKind::Directory), Kind::Directory) => {}
             (Some(ExistingKind::Whiteout), Kind::Directory) => self.replace_whiteout(parent, name)?,
             (Some(ExistingKind::Directory), _) => {
@@ -384,10 +384,10 @@ impl<'a> Unpacker<'a> {
     /// Whether a hard link links a file to itself.
     fn is_self_link(&self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<bool> {
         let (directory, target) = self.link_target(entry)?;
-        let of = |directory: &OwnedFd, name: &[u8]| {
+        let file_id = |directory: &OwnedFd, name: &[u8]| {
             statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).map(|stat| (stat.st_dev, stat.st_ino)).ok()
         };
-        Ok(of(&directory, &target).is_some_and(|target| of(parent, name) == Some(target)))
+        Ok(file_id(&directory, &target).is_some_and(|target| file_id(parent, name) == Some(target)))
     }
 
     fn make_entry_directory(&mut self, entry: &Entry, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {

@@ -125,9 +125,9 @@ impl MergeTarget {
 
     /// The files at or below a path that did not come from an upload.
     pub fn locally_written_files(&self, path: &str) -> io::Result<PathSample> {
-        let (tree, mut found) = (Tree::open(&self.data)?, PathSample::default());
-        tree.visit_changed_files(&self.merge_base(&tree)?, path, &mut |path| found.add(path))?;
-        Ok(found)
+        let (tree, mut written) = (Tree::open(&self.data)?, PathSample::default());
+        tree.visit_changed_files(&self.merge_base(&tree)?, path, &mut |path| written.add(path))?;
+        Ok(written)
     }
 
     /// Merges an upload from `store`, and returns the conflicts. With [`OnConflict::Reject`], any conflict leaves the
@@ -204,17 +204,17 @@ impl MergeTarget {
         let Some(journal) = manifest(JOURNAL_FILE)? else { return Ok(base) };
         let paths: BTreeSet<String> = base.entries.keys().chain(journal.entries.keys()).cloned().collect();
         for path in paths.into_iter().filter(|path| !path.is_empty()) {
-            let (before, wanted) = (base.entries.get(&path), journal.entries.get(&path));
-            if entry_content(before) == entry_content(wanted) {
+            let (before, desired) = (base.entries.get(&path), journal.entries.get(&path));
+            if entry_content(before) == entry_content(desired) {
                 continue;
             }
-            let present = tree.find(&path, &[wanted])?;
+            let present = tree.find(&path, &[desired])?;
             let is_removed_first =
-                wanted.is_none() || [before, wanted].into_iter().flatten().any(Entry::is_directory);
-            match (present, wanted) {
+                desired.is_none() || [before, desired].into_iter().flatten().any(Entry::is_directory);
+            match (present, desired) {
                 (None, _) if is_removed_first => drop(base.entries.remove(&path)),
-                (Some(present), Some(wanted)) if present.content == wanted.content => {
-                    base.entries.insert(path, wanted.clone());
+                (Some(present), Some(desired)) if present.content == desired.content => {
+                    base.entries.insert(path, desired.clone());
                 }
                 _ => {}
             }

@@ -132,11 +132,11 @@ impl<'a> Planner<'a> {
     /// Whether the files at these paths differ from both the previous upload and the new upload.
     fn has_diverged(&self, paths: &[String]) -> io::Result<bool> {
         for manifest in [self.base, self.new] {
-            let mut differs = false;
+            let mut has_difference = false;
             paths.iter().try_for_each(|path| {
-                self.tree.visit_changed_files(manifest, path, &mut |_| differs = true)
+                self.tree.visit_changed_files(manifest, path, &mut |_| has_difference = true)
             })?;
-            if !differs {
+            if !has_difference {
                 return Ok(false);
             }
         }
@@ -145,27 +145,28 @@ impl<'a> Planner<'a> {
 
     fn compare(&mut self, path: &'a str) -> io::Result<()> {
         let before = self.base.entries.get(path).filter(|_| !self.is_created(path));
-        let wanted = self.new.entries.get(path);
-        if before == wanted || self.is_kept(path) || self.kept_conflicts.contains(path) {
+        let desired = self.new.entries.get(path);
+        if before == desired || self.is_kept(path) || self.kept_conflicts.contains(path) {
             return Ok(());
         }
-        let present = self.find(path, &[before, wanted])?;
+        let present = self.find(path, &[before, desired])?;
         let present = present.as_ref();
-        if entry_content(present) == entry_content(wanted) {
-            let is_adopted = before.is_none() && wanted.is_some_and(|wanted| !wanted.is_directory());
+        if entry_content(present) == entry_content(desired) {
+            let is_adopted = before.is_none() && desired.is_some_and(|desired| !desired.is_directory());
             self.plan.preexisting_files.extend(is_adopted.then(|| path.to_owned()));
             return present
-                .zip(wanted)
-                .map_or(Ok(()), |(present, wanted)| self.update(path, before, present, wanted));
+                .zip(desired)
+                .map_or(Ok(()), |(present, desired)| self.update(path, before, present, desired));
         }
-        if entry_content(before) == entry_content(wanted) {
+        if entry_content(before) == entry_content(desired) {
             // Only the mode or the owner is new, and the container has changed the file.
             let files =
                 [before, present].iter().all(|it| matches!(entry_content(*it), Some(Content::File { .. })));
-            let both = present.zip(wanted).filter(|_| files);
-            return both.map_or(Ok(()), |(present, wanted)| self.update(path, before, present, wanted));
+            let file_pair = present.zip(desired).filter(|_| files);
+            return file_pair
+                .map_or(Ok(()), |(present, desired)| self.update(path, before, present, desired));
         }
-        if wanted.is_none() && before.is_some_and(Entry::is_directory) {
+        if desired.is_none() && before.is_some_and(Entry::is_directory) {
             self.plan.removals.push((path.to_owned(), false));
             return Ok(());
         }
@@ -176,10 +177,10 @@ impl<'a> Planner<'a> {
         if is_changed && !self.wins_conflict(path, path.to_owned()) {
             return Ok(());
         }
-        match wanted {
+        match desired {
             None => self.plan.removals.push((path.to_owned(), true)),
-            Some(wanted) if self.make_parents(path)? => {
-                self.write(path, present, merge_metadata(before, present, wanted))
+            Some(desired) if self.make_parents(path)? => {
+                self.write(path, present, merge_metadata(before, present, desired))
             }
             Some(_) => {}
         }
@@ -191,11 +192,11 @@ impl<'a> Planner<'a> {
         path: &str,
         before: Option<&Entry>,
         present: &Entry,
-        wanted: &Entry,
+        desired: &Entry,
     ) -> io::Result<()> {
         // The root of a new volume, or a mount point.
         let is_unused = before.is_none() && present.is_directory() && self.tree.list_names(path)?.is_empty();
-        let entry = if is_unused { wanted.clone() } else { merge_metadata(before, Some(present), wanted) };
+        let entry = if is_unused { desired.clone() } else { merge_metadata(before, Some(present), desired) };
         let is_other = (entry.mode, entry.owner) != (present.mode, present.owner);
         if is_other && (before.is_some() || is_unused) && !matches!(entry.content, Content::Link { .. }) {
             self.plan.metadata_updates.push((path.to_owned(), entry));
@@ -250,18 +251,18 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Returns `wanted`, but preserves any changes that the container made to the mode or owner.
-fn merge_metadata(before: Option<&Entry>, present: Option<&Entry>, wanted: &Entry) -> Entry {
+/// Returns `desired`, but preserves any changes that the container made to the mode or owner.
+fn merge_metadata(before: Option<&Entry>, present: Option<&Entry>, desired: &Entry) -> Entry {
     let is_alike =
-        |entry: &Entry| std::mem::discriminant(&entry.content) == std::mem::discriminant(&wanted.content);
+        |entry: &Entry| std::mem::discriminant(&entry.content) == std::mem::discriminant(&desired.content);
     let Some((before, present)) = before.zip(present).filter(|(one, other)| is_alike(one) && is_alike(other))
     else {
-        return wanted.clone();
+        return desired.clone();
     };
     Entry {
-        content: wanted.content.clone(),
-        mode: if present.mode == before.mode { wanted.mode } else { present.mode },
-        owner: if present.owner == before.owner { wanted.owner } else { present.owner },
+        content: desired.content.clone(),
+        mode: if present.mode == before.mode { desired.mode } else { present.mode },
+        owner: if present.owner == before.owner { desired.owner } else { present.owner },
     }
 }
 

@@ -101,18 +101,18 @@ impl Store {
         let mut missing = manifest.blobs();
         missing.retain(|blob, _| !blobs.join(blob).exists());
         let disk = rustix::fs::statvfs(&self.directory)?;
-        let [free, all] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+        let [free, total] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
         let (needed, available) = (
             missing.values().copied().fold(0, u64::saturating_add),
-            free.saturating_sub(RESERVE_BYTES.min(all / 20)),
+            free.saturating_sub(RESERVE_BYTES.min(total / 20)),
         );
         if needed > available {
             let (needed, available, path) =
                 (needed.div_ceil(1 << 20), available >> 20, self.directory.display());
-            let why = format!(
+            let message = format!(
                 "not enough disk space: the files need {needed} MiB, and {path} has {available} MiB available"
             );
-            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
         Ok(missing.into_keys().map(str::to_owned).collect())
     }
@@ -216,7 +216,8 @@ impl Store {
 impl BlobReceiver {
     /// Appends a chunk to a blob. If `is_last` is set, verifies the digest and completes the blob.
     pub fn add(&mut self, digest: &str, bytes: &[u8], is_last: bool) -> io::Result<()> {
-        let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, format!("blob {digest} {why}"));
+        let invalid =
+            |reason: &str| io::Error::new(io::ErrorKind::InvalidData, format!("blob {digest} {reason}"));
         self.store.path(BLOBS_DIR, digest)?;
         let mut blob = match self.open.take() {
             Some(blob) if blob.digest == digest => blob,

@@ -60,23 +60,25 @@ impl Tree {
         Ok(names)
     }
 
-    /// Calls `found` for each file at or below `path` that differs from `base`.
+    /// Calls `visit` for each file at or below `path` that differs from `base`.
     pub(super) fn visit_changed_files(
         &self,
         base: &Manifest,
         path: &str,
-        found: &mut dyn FnMut(&str),
+        visit: &mut dyn FnMut(&str),
     ) -> io::Result<()> {
-        let known = base.entries.get(path);
-        match self.find(path, &[known])? {
+        let base_entry = base.entries.get(path);
+        match self.find(path, &[base_entry])? {
             Some(entry) if entry.is_directory() && path.split('/').count() < DEPTH_MAX => {
                 for name in self.list_names(path)? {
-                    self.visit_changed_files(base, format!("{path}/{name}").trim_start_matches('/'), found)?;
+                    self.visit_changed_files(base, format!("{path}/{name}").trim_start_matches('/'), visit)?;
                 }
             }
-            Some(entry) if known.is_none_or(|known| known.content != entry.content) => found(path),
+            Some(entry) if base_entry.is_none_or(|base_entry| base_entry.content != entry.content) => {
+                visit(path)
+            }
             // A non-UTF-8 name is listed lossily, so looking it up fails.
-            None if path.contains(char::REPLACEMENT_CHARACTER) => found(path),
+            None if path.contains(char::REPLACEMENT_CHARACTER) => visit(path),
             Some(_) | None => {}
         }
         Ok(())
@@ -125,9 +127,9 @@ impl Tree {
     }
 
     fn open_directory(&self, path: &str) -> io::Result<Option<OwnedFd>> {
-        let (path, how) =
+        let (path, resolve_flags) =
             (if path.is_empty() { "." } else { path }, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS);
-        match openat2(&self.0, path, DIRECTORY_FLAGS, Mode::empty(), how) {
+        match openat2(&self.0, path, DIRECTORY_FLAGS, Mode::empty(), resolve_flags) {
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
             opened => Ok(Some(opened?)),
         }

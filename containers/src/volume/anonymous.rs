@@ -62,7 +62,7 @@ impl VolumeStore {
     ) -> Result<(String, PathBuf, VolumePin)> {
         let name = qualify(namespace, &name(container, target));
         let is_external = backing_file_system(&name, spec)?.is_some();
-        let hold = {
+        let pin = {
             let _changing = self.lock_changes();
             self.pin_volume(&name)
         };
@@ -91,12 +91,12 @@ impl VolumeStore {
                 write_atomically(&staging.join(RECORD_FILE), &bytes).map_err(io::Error::other)?;
                 fs::rename(&staging, self.path(&name))
             };
-            let what = format!("create it from the image's files at {target}");
-            io_context(&name, &what, make().inspect_err(|_| drop(fs::remove_dir_all(&staging))))?;
+            let action = format!("create it from the image's files at {target}");
+            io_context(&name, &action, make().inspect_err(|_| drop(fs::remove_dir_all(&staging))))?;
         }
         let path =
             if is_external { self.mount_point(container, &name)? } else { self.path(&name).join(DATA_DIR) };
-        Ok((name, path, hold))
+        Ok((name, path, pin))
     }
 
     /// Removes the unused anonymous volumes of one container, or of all containers. `in_use` returns the volumes that
@@ -114,15 +114,17 @@ impl VolumeStore {
         let mut removed = Vec::new();
         {
             let _changing = self.lock_changes();
-            let mut found = io_context("*", "list the volumes", list_volume_names(&self.directory))?;
-            found.retain(is_anonymous);
-            if found.is_empty() {
+            let mut names = io_context("*", "list the volumes", list_volume_names(&self.directory))?;
+            names.retain(is_anonymous);
+            if names.is_empty() {
                 return Ok(());
             }
             // Check pins before containers, because a pin is released only after its task's container exists.
-            let held = self.pin_counts.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let pin_counts = self.pin_counts.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let in_use = in_use();
-            for name in found.into_iter().filter(|name| !held.contains_key(name) && !in_use.contains(name)) {
+            for name in
+                names.into_iter().filter(|name| !pin_counts.contains_key(name) && !in_use.contains(name))
+            {
                 let trash = self.temp_path();
                 io_context(&name, "remove it", fs::rename(self.path(&name), &trash))?;
                 removed.push((name, trash));

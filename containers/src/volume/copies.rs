@@ -23,16 +23,16 @@ impl VolumeStore {
     /// All copies, by volume name. `in_use` lists the volumes that containers use.
     pub fn list_copies(&self, in_use: &BTreeSet<String>) -> Result<BTreeMap<String, Vec<VolumeCopy>>> {
         let _changing = self.lock_changes();
-        let mut all = BTreeSet::new();
+        let mut names = BTreeSet::new();
         for directory in ["", STALE_DIR, INCOMING_DIR, REMOVED_DIR] {
-            all.extend(io_context(
+            names.extend(io_context(
                 "*",
                 "list the volumes",
                 list_volume_names(&self.directory.join(directory)),
             )?);
         }
         let (mut found, mounts) = (BTreeMap::new(), MountTable::read());
-        for name in all.into_iter().filter(|name| check(name).is_ok()) {
+        for name in names.into_iter().filter(|name| check(name).is_ok()) {
             let mut copies = self.read_copies(&name, false)?;
             let data = self.path(&name).join(DATA_DIR);
             for copy in
@@ -156,20 +156,20 @@ impl VolumeStore {
             self.copy_path(name, CopyLocation::Incoming, generation),
             self.copy_path(name, CopyLocation::Stale, base),
         );
-        let begun = if !path.exists() && base.exists() {
+        let result = if !path.exists() && base.exists() {
             rename_durably(&base, &path)
         } else {
             fs::create_dir_all(&path)
         };
         self.retained_changed.send_replace(());
-        io_context(name, "create a directory for its copy", begun).map(|()| path)
+        io_context(name, "create a directory for its copy", result).map(|()| path)
     }
 
     /// Marks an incoming copy, which is on disk, as complete.
     pub fn complete_incoming(&self, name: &str, generation: u64) -> Result<()> {
         let path = self.copy_path(name, CopyLocation::Incoming, generation);
-        let is_real = |file: &str, is: fn(&fs::Metadata) -> bool| {
-            path.join(file).symlink_metadata().is_ok_and(|it| is(&it))
+        let is_real = |file: &str, has_type: fn(&fs::Metadata) -> bool| {
+            path.join(file).symlink_metadata().is_ok_and(|it| has_type(&it))
         };
         let completed =
             match is_real(DATA_DIR, fs::Metadata::is_dir) && is_real(RECORD_FILE, fs::Metadata::is_file) {
@@ -271,8 +271,9 @@ impl VolumeStore {
     }
 
     fn mark_active_stale(&self, name: &str, now_ms: u64) -> Result<()> {
-        let own = self.record(name).ok().flatten().map_or(0, |record| record.generation);
-        let generation = self.free_generation(name, if own == 0 { now_ms } else { own });
+        let local_generation = self.record(name).ok().flatten().map_or(0, |record| record.generation);
+        let generation =
+            self.free_generation(name, if local_generation == 0 { now_ms } else { local_generation });
         io_context(
             name,
             "mark its copy as stale",

@@ -101,11 +101,11 @@ fn copy_children(from: &OwnedFd, to: &OwnedFd, path: &Path, links: &mut HardLink
 
 /// Creates a hard link to the file at `first`. A container may have changed the tree below `root` meanwhile.
 fn create_hard_link(root: &OwnedFd, first: &Path, to: &OwnedFd, name: &std::ffi::CStr) -> Result<(), Errno> {
-    let (parent, how) = (
+    let (parent, resolve_flags) = (
         Path::new(".").join(first.parent().ok_or(Errno::INVAL)?),
         ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS,
     );
-    let parent = openat2(root, parent, directory_flags(), Mode::empty(), how)?;
+    let parent = openat2(root, parent, directory_flags(), Mode::empty(), resolve_flags)?;
     linkat(parent, first.file_name().ok_or(Errno::INVAL)?, to, name, AtFlags::empty())
 }
 

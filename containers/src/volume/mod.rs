@@ -183,11 +183,11 @@ impl std::fmt::Debug for Observer {
 
 impl Drop for VolumePin {
     fn drop(&mut self) {
-        let mut held = self.volumes.pin_counts.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = held.get_mut(&self.name) {
+        let mut pin_counts = self.volumes.pin_counts.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(count) = pin_counts.get_mut(&self.name) {
             *count -= 1;
             if *count == 0 {
-                held.remove(&self.name);
+                pin_counts.remove(&self.name);
             }
         }
     }
@@ -202,8 +202,8 @@ fn backing_file_system<'a>(name: &str, spec: &'a VolumeSpec) -> Result<Option<Fi
     spec.file_system().map_err(|why| Error::Options { volume: name.into(), why })
 }
 
-fn io_context<T>(volume: &str, what: &str, result: io::Result<T>) -> Result<T> {
-    result.map_err(|source| Error::Io { volume: volume.into(), what: what.into(), source })
+fn io_context<T>(volume: &str, action: &str, result: io::Result<T>) -> Result<T> {
+    result.map_err(|source| Error::Io { volume: volume.into(), what: action.into(), source })
 }
 
 impl VolumeStore {
@@ -234,13 +234,13 @@ impl VolumeStore {
             fs::remove_dir_all(&tmp)?;
         }
         fs::create_dir_all(tmp)?;
-        let (changing, merging, held, observer, changes) = Default::default();
+        let (changing, merging, pin_counts, observer, changes) = Default::default();
         let volumes = Self {
             directory,
             mounts,
             change_lock: changing,
             merge_lock: merging,
-            pin_counts: held,
+            pin_counts,
             observer,
             retained_changed: changes,
         };
@@ -337,20 +337,20 @@ impl VolumeStore {
     /// Unmounts a container's volumes on the host. A started container keeps its own mounts. If a server does not
     /// respond, the unmount continues in a background thread.
     pub fn unmount(&self, container: &str) {
-        let (own, container) = (self.mounts.join(container), container.to_owned());
+        let (mount_dir, container) = (self.mounts.join(container), container.to_owned());
         // Most containers have no such directory.
-        if !own.exists() {
+        if !mount_dir.exists() {
             return;
         }
         let (running, finished) = std::sync::mpsc::channel::<()>();
         let spawned = std::thread::Builder::new().name("unmount".into()).spawn(move || {
             let _running = running;
-            for name in list_file_names(&own).unwrap_or_default() {
-                if let Err(error) = mount::unmount_and_remove(&own.join(&name)) {
+            for name in list_file_names(&mount_dir).unwrap_or_default() {
+                if let Err(error) = mount::unmount_and_remove(&mount_dir.join(&name)) {
                     tracing::warn!(container, volume = name, %error, "cannot unmount a volume");
                 }
             }
-            let _ = fs::remove_dir(own);
+            let _ = fs::remove_dir(mount_dir);
         });
         match spawned {
             Ok(_) => drop(finished.recv_timeout(STALL_TIMEOUT)),
@@ -381,8 +381,9 @@ impl VolumeStore {
             Err(_) => true,
         };
         let entries = io_context("*", "list the volumes", list_volume_names(&self.directory))?;
-        let named = entries.into_iter().filter(|name| check(name).is_ok() && !is_generated_volume_name(name));
-        Ok(named.filter(is_kept).collect())
+        let named_volumes =
+            entries.into_iter().filter(|name| check(name).is_ok() && !is_generated_volume_name(name));
+        Ok(named_volumes.filter(is_kept).collect())
     }
 
     /// The directory of a local volume's files, which need not exist.
@@ -467,7 +468,7 @@ impl VolumeStore {
         if let Some(device) = volume.spec.options.get("device") {
             return Err(Error::Elsewhere { volume: name.into(), device: device.clone() });
         }
-        if volume.snapshots.iter().any(|known| known == snapshot) {
+        if volume.snapshots.iter().any(|existing| existing == snapshot) {
             return Err(Error::SnapshotExists { volume: name.into(), snapshot: snapshot.into() });
         }
         let home = self.path(name).join(SNAPSHOTS_DIR);
@@ -488,7 +489,7 @@ impl VolumeStore {
     fn snapshot_path(&self, name: &str, snapshot: &str) -> Result<PathBuf> {
         check(&file_name_of(snapshot))?;
         let snapshots = self.get_unsealed(name)?.snapshots;
-        if !snapshots.iter().any(|known| known == snapshot) {
+        if !snapshots.iter().any(|existing| existing == snapshot) {
             let has = if snapshots.is_empty() { "none".into() } else { snapshots.join(", ") };
             return Err(Error::NoSnapshot { volume: name.into(), snapshot: snapshot.into(), has });
         }
@@ -504,8 +505,8 @@ impl VolumeStore {
         let (from, volume) = (self.snapshot_path(name, snapshot)?, self.get(name)?);
         self.ensure_unused(name, users)?;
         self.copy(name, &from, |created| {
-            let here = rustix::fs::CWD;
-            renameat_with(here, created, here, &volume.path, RenameFlags::EXCHANGE)?;
+            let cwd = rustix::fs::CWD;
+            renameat_with(cwd, created, cwd, &volume.path, RenameFlags::EXCHANGE)?;
             fs::remove_dir_all(created)
         })?;
         match self.record(name)? {
@@ -526,9 +527,9 @@ impl VolumeStore {
 
     fn ensure_unused(&self, name: &str, users: impl FnOnce() -> Vec<String>) -> Result<()> {
         // Check pins before containers, because a pin is released only after its task's container exists.
-        let held = self.pin_counts.lock().unwrap_or_else(PoisonError::into_inner).contains_key(name);
+        let is_pinned = self.pin_counts.lock().unwrap_or_else(PoisonError::into_inner).contains_key(name);
         let mut users = users();
-        if held {
+        if is_pinned {
             users.push("a backup or a task that is being prepared".into());
         }
         match users.is_empty() {
@@ -633,9 +634,9 @@ impl VolumeStore {
         copy: fn(&OwnedFd, &OwnedFd) -> io::Result<()>,
     ) -> io::Result<()> {
         let image = layer_tree::open(layers, &self.directory.join(TMP_DIR))?;
-        let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+        let resolve_flags = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let from = match openat2(&image, target, flags, Mode::empty(), how) {
+        let from = match openat2(&image, target, flags, Mode::empty(), resolve_flags) {
             Ok(from) => from,
             Err(rustix::io::Errno::NOENT | rustix::io::Errno::NOTDIR) => return Ok(()),
             Err(error) => return Err(error.into()),

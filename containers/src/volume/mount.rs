@@ -45,8 +45,8 @@ pub fn mount_file_system(files: &FileSystem<'_>, at: &Path) -> io::Result<()> {
         let _ = umount2(at, MntFlags::MNT_DETACH);
         error
     };
-    let how = if files.options.contains(&"rbind") { MsFlags::MS_REC } else { MsFlags::empty() };
-    mount(Some(files.device), at, none, MsFlags::MS_BIND | how, none)?;
+    let recursive_flag = if files.options.contains(&"rbind") { MsFlags::MS_REC } else { MsFlags::empty() };
+    mount(Some(files.device), at, none, MsFlags::MS_BIND | recursive_flag, none)?;
     // Make the mount private, or unmounting it would also unmount file systems below the original directory.
     mount(none, at, none, MsFlags::MS_PRIVATE | MsFlags::MS_REC, none).map_err(detached)?;
     if !flags.is_empty() {
@@ -75,8 +75,8 @@ fn address(server: &str) -> io::Result<IpAddr> {
     if let Ok(address) = server.parse() {
         return Ok(address);
     }
-    let found = preferred_address((server, 0).to_socket_addrs()?.map(|found| found.ip()));
-    found.ok_or_else(|| io::Error::other(format!("`{server}` has no address")))
+    let resolved = preferred_address((server, 0).to_socket_addrs()?.map(|resolved| resolved.ip()));
+    resolved.ok_or_else(|| io::Error::other(format!("`{server}` has no address")))
 }
 
 /// The first IPv4 address, or else the first address. Many file servers have an IPv6 address too, but export

@@ -149,8 +149,8 @@ fn probe_output_at(text: &str) -> Option<usize> {
     let starts =
         TaskReason::PROBE_FAILURES.into_iter().filter(|_| text.contains(": ")).filter_map(|reason| {
             let prefix = reason.message_prefix().trim_end_matches(": ");
-            let mut ends = text.match_indices(prefix).map(|(at, _)| at + prefix.len());
-            ends.find(|end| text[*end..].starts_with(": ")).map(|end| end + 2)
+            let mut prefix_ends = text.match_indices(prefix).map(|(at, _)| at + prefix.len());
+            prefix_ends.find(|end| text[*end..].starts_with(": ")).map(|end| end + 2)
         });
     starts.min()
 }

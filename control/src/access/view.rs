@@ -47,12 +47,12 @@ pub fn unmasked_view(state: &State, caller: &Caller) -> State {
 fn select(state: &State, caller: &Caller) -> State {
     let is_global = caller.role_in(ALL_NAMESPACES).is_some();
     // The cluster's backup policy has the empty name.
-    let sees = |name: &str| if name.is_empty() { is_global } else { caller.sees(name) };
-    let mut objects = state.named_objects(&sees);
+    let can_see = |name: &str| if name.is_empty() { is_global } else { caller.sees(name) };
+    let mut objects = state.named_objects(&can_see);
     objects.namespaces =
         state.namespaces().filter(|it| caller.role_in(&it.name).is_some()).cloned().collect();
     objects.networks.extend(state.networks().filter_map(|network| shared_network(network, caller)));
-    objects.events = state.events().filter(|it| sees_event(it, is_global, &sees)).cloned().collect();
+    objects.events = state.events().filter(|it| sees_event(it, is_global, &can_see)).cloned().collect();
     if !is_global {
         objects.events.retain(|event| {
             state.namespace(namespace_of(&event.name)).is_none_or(|it| event.index >= it.created_index)
@@ -80,18 +80,20 @@ fn shared_network(network: &Network, caller: &Caller) -> Option<Arc<Network>> {
     Some(Arc::new(network))
 }
 
-fn sees_event(event: &Event, is_global: bool, sees: &dyn Fn(&str) -> bool) -> bool {
+fn sees_event(event: &Event, is_global: bool, can_see: &dyn Fn(&str) -> bool) -> bool {
     match event.subject {
         // Its attributes name the hosts of certificates.
         Subject::Swarm => is_global,
         Subject::Node(_) => true,
-        Subject::Backup => sees(event.attributes.iter().find(|it| it.0 == "volume").map_or("", |it| &it.1)),
+        Subject::Backup => {
+            can_see(event.attributes.iter().find(|it| it.0 == "volume").map_or("", |it| &it.1))
+        }
         Subject::Service(_)
         | Subject::Network(_)
         | Subject::Content { .. }
         | Subject::Sync
         | Subject::CronJob
-        | Subject::Task { .. } => sees(&event.name),
+        | Subject::Task { .. } => can_see(&event.name),
     }
 }
 

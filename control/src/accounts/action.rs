@@ -50,30 +50,30 @@ impl AccountAction {
     pub fn describe(&self) -> (&'static str, String, String, String) {
         use AccountOperation as Op;
         let owner = |namespace: &str| if namespace == ALL_NAMESPACES { "" } else { namespace }.to_owned();
-        let plain = |action, name: &str| (action, String::new(), name.to_owned(), String::new());
-        let with = |action, object: String, grant: &Grant| {
+        let without_grant = |action, name: &str| (action, String::new(), name.to_owned(), String::new());
+        let with_grant = |action, object: String, grant: &Grant| {
             let logs = if grant.excludes_logs { ", without logs" } else { "" };
             (action, owner(&grant.namespace), object, format!("{} in {}{logs}", grant.role, grant.namespace))
         };
         match &*self.operation {
-            Op::AddUser { name, grant: Some(grant), .. } => with("user.add", name.clone(), grant),
-            Op::AddUser { name, grant: None, .. } => plain("user.add", name),
-            Op::ResetUser { name, .. } => plain("user.reset", name),
-            Op::SetDisabled { name, disabled: true } => plain("user.disable", name),
-            Op::SetDisabled { name, disabled: false } => plain("user.enable", name),
-            Op::RemoveUser { name } => plain("user.remove", name),
-            Op::Grant { kind, name, grant } => with("role.grant", kind.key(name), grant),
-            Op::Revoke { kind, name, grant } => with("role.revoke", kind.key(name), grant),
+            Op::AddUser { name, grant: Some(grant), .. } => with_grant("user.add", name.clone(), grant),
+            Op::AddUser { name, grant: None, .. } => without_grant("user.add", name),
+            Op::ResetUser { name, .. } => without_grant("user.reset", name),
+            Op::SetDisabled { name, disabled: true } => without_grant("user.disable", name),
+            Op::SetDisabled { name, disabled: false } => without_grant("user.enable", name),
+            Op::RemoveUser { name } => without_grant("user.remove", name),
+            Op::Grant { kind, name, grant } => with_grant("role.grant", kind.key(name), grant),
+            Op::Revoke { kind, name, grant } => with_grant("role.revoke", kind.key(name), grant),
             Op::CreateToken { name, grant, .. } => {
-                with("token.create", token_name(&grant.namespace, name), grant)
+                with_grant("token.create", token_name(&grant.namespace, name), grant)
             }
             Op::RemoveToken { name, namespace } => {
                 ("token.remove", owner(namespace), name.clone(), String::new())
             }
-            Op::LogIn(login) => plain("auth.login", &login.user),
-            Op::LogInBrowser(login) => plain("auth.login", &login.session.account),
-            Op::CreateLink { session, .. } => plain("auth.link", &session.account),
-            Op::LogOut => plain("auth.logout", &self.actor.name),
+            Op::LogIn(login) => without_grant("auth.login", &login.user),
+            Op::LogInBrowser(login) => without_grant("auth.login", &login.session.account),
+            Op::CreateLink { session, .. } => without_grant("auth.link", &session.account),
+            Op::LogOut => without_grant("auth.logout", &self.actor.name),
             Op::UpdateSettings(update) => ("cluster.update", String::new(), String::new(), update.summary()),
         }
     }

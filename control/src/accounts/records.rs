@@ -30,13 +30,13 @@ pub(super) fn new_account(
     kind: AccountKind,
     name: &str,
 ) -> Result<Account, Rejection> {
-    let (key, word, actor) = (kind.key(name), kind.word(), &action.actor);
+    let (key, kind_name, actor) = (kind.key(name), kind.word(), &action.actor);
     if state.account(&key).is_some() {
-        return Err(Rejection::AlreadyExists(format!("{word} {name} already exists")));
+        return Err(Rejection::AlreadyExists(format!("{kind_name} {name} already exists")));
     }
     if state.accounts_of(kind).count() >= ACCOUNTS_MAX {
         return Err(Rejection::FailedPrecondition(format!(
-            "the cluster has the maximum of {ACCOUNTS_MAX} {word}s; remove some first"
+            "the cluster has the maximum of {ACCOUNTS_MAX} {kind_name}s; remove some first"
         )));
     }
     let created_by = match actor.kind {
@@ -82,8 +82,9 @@ pub(super) fn check_grant(state: &State, account: &Account, grant: &Grant) -> Re
     require(!grant.excludes_logs || grant.role != AccessRole::Admin, || {
         "the admin role cannot exclude logs, because admins can change their own grants".into()
     })?;
-    let others = state.accounts().filter(|other| other.key != account.key).flat_map(|other| &other.grants);
-    if others.filter(|other| other.namespace == grant.namespace).count() >= NAMESPACE_GRANTS_MAX {
+    let other_grants =
+        state.accounts().filter(|other| other.key != account.key).flat_map(|other| &other.grants);
+    if other_grants.filter(|other| other.namespace == grant.namespace).count() >= NAMESPACE_GRANTS_MAX {
         return Err(Rejection::FailedPrecondition(format!(
             "namespace {namespace} has the maximum of {NAMESPACE_GRANTS_MAX} grants and tokens; remove some first"
         )));

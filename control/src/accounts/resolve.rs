@@ -100,9 +100,10 @@ fn user_grants(state: &State, identity: &Identity, now: WallTime) -> Result<Vec<
     if user.disabled {
         return Err(format!("user {name} is disabled"));
     }
-    let invalid = |why: &str| {
-        let how = if user.issuer.is_empty() { "a new token from `rswarm user reset`" } else { "--oidc" };
-        format!("the login of user {name} {why}; run `rswarm auth login` with {how}")
+    let invalid = |reason: &str| {
+        let login_hint =
+            if user.issuer.is_empty() { "a new token from `rswarm user reset`" } else { "--oidc" };
+        format!("the login of user {name} {reason}; run `rswarm auth login` with {login_hint}")
     };
     let session = user.session(identity.generation).ok_or_else(|| invalid("was revoked"))?;
     if session.expires_at <= now || identity.expires_at.is_some_and(|at| at <= now) {

@@ -51,8 +51,8 @@ impl AccessUpdate {
             ("oidc-groups-claim", self.groups_claim.clone()),
             ("oidc-scope", self.scopes.as_ref().map(|it| it.join(","))),
         ];
-        let given = values.into_iter().filter_map(|(key, value)| Some(format!("{key}={}", value?)));
-        given.collect::<Vec<_>>().join(" ")
+        let assignments = values.into_iter().filter_map(|(key, value)| Some(format!("{key}={}", value?)));
+        assignments.collect::<Vec<_>>().join(" ")
     }
 }
 

@@ -35,8 +35,8 @@ pub(super) fn check(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> 
                 network.gateway
             ));
         }
-        let mut others = state.services().filter(|other| other.spec.name != spec.name);
-        if let Some(other) = others.find(|other| other.spec.task.addresses.get(id) == Some(address)) {
+        let mut other_services = state.services().filter(|other| other.spec.name != spec.name);
+        if let Some(other) = other_services.find(|other| other.spec.task.addresses.get(id) == Some(address)) {
             let other = describe_for(&spec.name, "service", &other.spec.name);
             return Err(Rejection::FailedPrecondition(format!("address {address} belongs to {other}")));
         }

@@ -39,9 +39,9 @@ pub(super) fn assign_api_sockets(
             _ => select_namespaces(spec, container, before)?,
         };
         // Clients cannot set this either. It is decided again when the mounts change.
-        let former = before.and_then(|before| before.task.matching_container(index, &container.name));
+        let previous = before.and_then(|before| before.task.matching_container(index, &container.name));
         options.restricts_volumes =
-            former.is_some_and(|it| it.options.restricts_volumes && it.mounts == container.mounts);
+            previous.is_some_and(|it| it.options.restricts_volumes && it.mounts == container.mounts);
         if options != container.options {
             Arc::make_mut(&mut spec.task).containers[index].options = options;
         }
@@ -58,10 +58,11 @@ fn select_namespaces(
 ) -> Result<Vec<String>, Rejection> {
     let Some(label) = spec.labels.get(API_NAMESPACES_LABEL).or(container.labels.get(API_NAMESPACES_LABEL))
     else {
-        let own = namespace_of(&spec.name);
-        let mut former = before.into_iter().flat_map(|before| &before.task.containers);
-        let is_confined = own != DEFAULT_NAMESPACE || former.any(|it| !it.options.api_namespaces.is_empty());
-        return Ok(is_confined.then(|| own.to_owned()).into_iter().collect());
+        let own_namespace = namespace_of(&spec.name);
+        let mut previous_containers = before.into_iter().flat_map(|before| &before.task.containers);
+        let is_confined = own_namespace != DEFAULT_NAMESPACE
+            || previous_containers.any(|it| !it.options.api_namespaces.is_empty());
+        return Ok(is_confined.then(|| own_namespace.to_owned()).into_iter().collect());
     };
     let names: BTreeSet<&str> = label.split(',').map(str::trim).collect();
     if names.len() > NAMESPACES_MAX
@@ -78,18 +79,18 @@ fn select_namespaces(
 
 /// Whether a service uses its node's Docker socket without having requested it by label.
 fn has_node_socket(spec: &ServiceSpec) -> bool {
-    let has = |container: &ContainerSpec| {
+    let has_socket = |container: &ContainerSpec| {
         container.options.api == ApiSocket::Node
             && container.mounts.iter().any(Mount::is_docker_socket)
             && ApiSocket::role_from_labels(&spec.labels, &container.labels).is_none()
     };
-    spec.task.containers.iter().any(has)
+    spec.task.containers.iter().any(has_socket)
 }
 
 /// Whether a service has full access through a read-only mount of rswarm's socket, as earlier versions allowed.
 fn has_unrestricted_socket(spec: &ServiceSpec) -> bool {
-    let has = |container: &ContainerSpec| container.mounts.iter().any(is_read_only_rswarm_socket);
-    spec.task.containers.iter().any(has)
+    let has_socket = |container: &ContainerSpec| container.mounts.iter().any(is_read_only_rswarm_socket);
+    spec.task.containers.iter().any(has_socket)
 }
 
 fn is_read_only_rswarm_socket(mount: &Mount) -> bool {

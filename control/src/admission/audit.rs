@@ -155,7 +155,7 @@ impl Describer<'_> {
 
     /// The main differences of an updated service. Its history has the rest.
     fn update(&self) -> String {
-        let described = self.changes.iter().find_map(|change| {
+        let description = self.changes.iter().find_map(|change| {
             let Change::UpdateService { service, spec, .. } = change else { return None };
             let before = &self.state.service(*service)?.spec;
             let replicas = spec.mode.replicas().filter(|_| spec.mode != before.mode);
@@ -165,7 +165,7 @@ impl Describer<'_> {
                 (spec.task.force != before.task.force).then(|| "restart".into()),
             ]))
         });
-        described.unwrap_or_default()
+        description.unwrap_or_default()
     }
 
     fn release(&self) -> String {

@@ -31,9 +31,9 @@ pub(super) fn set_policy(
     Ok((changes, RequestResult::Service(service.id)))
 }
 
-/// Sets the count of an autoscaled service for a user. `earlier` precedes the change in its proposal.
-pub(super) fn manual_count(service: &Service, earlier: &[Change], replicas: u32) -> Change {
-    let version = earlier.is_empty().then_some(service.meta.version);
+/// Sets the count of an autoscaled service for a user. `earlier_changes` precedes the change in its proposal.
+pub(super) fn manual_count(service: &Service, earlier_changes: &[Change], replicas: u32) -> Change {
+    let version = earlier_changes.is_empty().then_some(service.meta.version);
     let (reason, author) = ("scaled manually".into(), Some(String::new()));
     Change::SetReplicas { service: service.id, version, replicas, reason, author }
 }
@@ -156,7 +156,7 @@ fn policy_change(
     if let Some(policy) = policy {
         support::check_autoscaling(state)?;
         check_policy(policy)
-            .or_else(|why| validate::invalid(format!("service {}: {why}", service.spec.name)))?;
+            .or_else(|reason| validate::invalid(format!("service {}: {reason}", service.spec.name)))?;
         let mut largest = service.spec.clone();
         largest.mode.resize(policy.max);
         validate::check_service(&largest)?;

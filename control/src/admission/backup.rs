@@ -67,7 +67,7 @@ pub(super) fn change(state: &State, volume: &str, action: &BackupAction, now: Wa
         }
         (_, found) => found?,
     };
-    let (what, running) = (policy.describe(), policy.run.as_ref().map(|run| run.id));
+    let (subject, running) = (policy.describe(), policy.run.as_ref().map(|run| run.id));
     match action {
         Remove => return remove(state, volume),
         Suspend if policy.suspended.is_empty() => {
@@ -76,7 +76,7 @@ pub(super) fn change(state: &State, volume: &str, action: &BackupAction, now: Wa
         Resume => policy.suspended.clear(),
         Run if running.is_some() => {
             return Err(Rejection::Conflict(format!(
-                "a backup of {what} is already running; `{}` stops it",
+                "a backup of {subject} is already running; `{}` stops it",
                 policy.command("cancel")
             )));
         }
@@ -95,7 +95,7 @@ pub(super) fn change(state: &State, volume: &str, action: &BackupAction, now: Wa
             })?);
         }
         Cancel if running.is_none() => {
-            return Err(Rejection::FailedPrecondition(format!("no backup of {what} is running")));
+            return Err(Rejection::FailedPrecondition(format!("no backup of {subject} is running")));
         }
         Cancel => {
             runs::finish(&mut policy, BackupResult::failed("it was canceled"), now);
@@ -149,9 +149,9 @@ fn find(state: &State, volume: &str) -> Result<BackupPolicy, Rejection> {
         let names = state.backup_policies().map(|policy| policy.volume.as_str());
         let hint = name_hint(volume, names.filter(|name| !name.is_empty() && !volume.is_empty()));
         let missing = BackupPolicy { volume: sanitize_for_display(volume), ..BackupPolicy::default() };
-        let (what, set) = (missing.describe(), missing.command("set"));
+        let (subject, set) = (missing.describe(), missing.command("set"));
         Rejection::NotFound(format!(
-            "{what} has no backup policy{hint}\nhelp: create one with `{set} --to DESTINATION`"
+            "{subject} has no backup policy{hint}\nhelp: create one with `{set} --to DESTINATION`"
         ))
     })
 }
@@ -174,7 +174,7 @@ fn with_spec(
             old.owner
         )));
     }
-    check_options(volume.is_empty(), spec).map_err(|why| Rejection::Invalid(why.into()))?;
+    check_options(volume.is_empty(), spec).map_err(|reason| Rejection::Invalid(reason.into()))?;
     if !spec.schedule.expressions.is_empty() || !spec.schedule.timezone.is_empty() {
         // Retention uses the time zone even without scheduled times.
         let daily = Schedule { expressions: vec!["0 12 * * *".into()], ..spec.schedule.clone() };
@@ -245,9 +245,9 @@ fn check_volume(state: &State, name: &str, spec: &BackupSpec, is_declared: bool)
         )));
     }
     if !is_volume_name(name) {
-        let why = if local.contains('/') { "is a host path" } else { "is not a volume name" };
+        let reason = if local.contains('/') { "is a host path" } else { "is not a volume name" };
         let name = sanitize_for_display(name);
-        return Err(Rejection::Invalid(format!("`{name}` {why}; only named volumes can be backed up")));
+        return Err(Rejection::Invalid(format!("`{name}` {reason}; only named volumes can be backed up")));
     }
     let index = VolumeIndex::new(state);
     source::check_supported(state, &index, name).map_err(Rejection::FailedPrecondition)?;

@@ -74,7 +74,7 @@ fn run(
     now: Timestamp,
 ) -> Result<(Vec<Change>, State), Rejection> {
     let index = state.applied_index() + 1;
-    let (mut transaction, mut all) = (Transaction::new(state.clone(), index, now), Vec::new());
+    let (mut transaction, mut all_changes) = (Transaction::new(state.clone(), index, now), Vec::new());
     let mut steps = Vec::from_iter(steps);
     loop {
         let mut failed = Vec::new();
@@ -103,15 +103,15 @@ fn run(
             for change in changes {
                 transaction.apply(&change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
                 // The entry may get a later index than the one assumed here.
-                all.push(change.with_expected_version(index, Change::THIS_ENTRY).unwrap_or(change));
+                all_changes.push(change.with_expected_version(index, Change::THIS_ENTRY).unwrap_or(change));
             }
         }
         if failed.len() == steps.len() {
             if let Some((_, error)) = failed.into_iter().find(|(step, _)| !step.is_optional) {
                 return Err(error);
             }
-            all.extend(cluster_ips::keep(state, &mut transaction)?);
-            return Ok((all, transaction.state));
+            all_changes.extend(cluster_ips::keep(state, &mut transaction)?);
+            return Ok((all_changes, transaction.state));
         }
         steps = failed.into_iter().map(|(step, _)| step).collect();
     }

@@ -37,9 +37,9 @@ pub(super) fn check(task: &TaskSpec) -> Result<(), String> {
             return Err(format!("two containers are named {name}; rename one"));
         }
     }
-    others
-        .iter()
-        .try_for_each(|it| check_other(first, it).map_err(|why| format!("container {}: {why}", it.name)))
+    others.iter().try_for_each(|it| {
+        check_other(first, it).map_err(|reason| format!("container {}: {reason}", it.name))
+    })
 }
 
 fn check_other(first: &ContainerSpec, other: &ContainerSpec) -> Result<(), String> {

@@ -160,9 +160,9 @@ pub(super) fn reuse_versions(state: &State, service: &Service, spec: &mut Servic
     let running = [Some(&service.spec), service.stable_revision().map(|it| &it.spec)];
     let containers = &mut Arc::make_mut(&mut spec.task).containers;
     for (_, file) in containers.iter_mut().flat_map(|container| container.options.content_files_mut()) {
-        let mut known = running.iter().flatten().filter_map(|it| it.task.counterpart_of(file));
-        if let Some(same) = known.find(|it| state.has_same_data(it.payload, file.payload)) {
-            (file.version, file.payload) = (same.version, same.payload);
+        let mut counterparts = running.iter().flatten().filter_map(|it| it.task.counterpart_of(file));
+        if let Some(matching) = counterparts.find(|it| state.has_same_data(it.payload, file.payload)) {
+            (file.version, file.payload) = (matching.version, matching.payload);
         }
     }
 }
@@ -259,9 +259,9 @@ fn set_version(spec: &mut ServiceSpec, id: ContentId, version: u64, payload: Pay
 }
 
 fn check_name(kind: ContentKind, name: &str) -> Result<(), Rejection> {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if kind == ContentKind::Credential {
-        let host = |c: char| plain(c) || matches!(c, ':' | '[' | ']');
+        let host = |c: char| is_allowed(c) || matches!(c, ':' | '[' | ']');
         if !name.is_empty() && name.len() <= HOST_CHARS_MAX && name.chars().all(host) {
             return Ok(());
         }
@@ -269,7 +269,7 @@ fn check_name(kind: ContentKind, name: &str) -> Result<(), Rejection> {
         return validate::invalid(format!("invalid registry `{name}`: expected HOST or HOST:PORT"));
     }
     let edge = |c: char| c.is_ascii_alphanumeric();
-    let is_valid = name.len() <= NAME_CHARS_MAX && name.chars().all(plain);
+    let is_valid = name.len() <= NAME_CHARS_MAX && name.chars().all(is_allowed);
     if is_valid && name.starts_with(edge) && name.ends_with(edge) {
         return Ok(());
     }

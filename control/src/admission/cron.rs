@@ -199,14 +199,14 @@ pub(super) fn name_taken(name: &str) -> Rejection {
 /// `backup-20261223-0230`, with seconds if the schedule needs them and they fit, and a letter on collision.
 fn run_name(state: &State, job: &CronJob, at: WallTime, manual: bool) -> Option<String> {
     let schedule = &job.spec.schedule;
-    let named = |format| format!("{}-{}", job.name, schedule::format_in_zone(schedule, at, format));
+    let format_name = |format| format!("{}-{}", job.name, schedule::format_in_zone(schedule, at, format));
     let needs_seconds = manual
         || !at.0.is_multiple_of(60_000)
         || schedule::next_after(schedule, job.created_at, at)
             .is_some_and(|next| !next.0.is_multiple_of(60_000));
-    let precise = Some(named("%Y%m%d-%H%M%S"))
+    let precise = Some(format_name("%Y%m%d-%H%M%S"))
         .filter(|name| needs_seconds && local_name(name).len() < SERVICE_NAME_CHARS_MAX);
-    let base = precise.unwrap_or_else(|| named("%Y%m%d-%H%M"));
+    let base = precise.unwrap_or_else(|| format_name("%Y%m%d-%H%M"));
     let mut candidates =
         std::iter::once(base.clone()).chain(('b'..='z').map(|letter| format!("{base}{letter}")));
     candidates.find(|name| !is_taken(state, name) && job.history.iter().all(|run| run.name != *name))

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 /// Ends the runs that were active in a backup, which would otherwise execute again, and records the times since then.
 pub(super) fn after_restore(state: &State, now: WallTime) -> Vec<Change> {
-    let why = "the cluster was restored from a backup; this run may have completed after that backup";
+    let reason = "the cluster was restored from a backup; this run may have completed after that backup";
     let mut changes = Vec::new();
     for job in state.cron_jobs() {
         for run in job.active_runs() {
-            changes.extend(job.end_run(state, run, (CronRunState::Failed, why.into()), now));
+            changes.extend(job.end_run(state, run, (CronRunState::Failed, reason.into()), now));
         }
         changes.extend(skip_due_times(job, now));
     }
@@ -23,11 +23,12 @@ pub(super) fn after_restore(state: &State, now: WallTime) -> Vec<Change> {
 /// Keeps at-most-once jobs from repeating work after `init --force-new-cluster`. The lost majority may have started
 /// runs without the surviving manager.
 pub fn after_quorum_loss(state: &State, now: WallTime) -> Vec<Change> {
-    let why = "it may have run before the cluster was recovered, and --at-most-once forbids another attempt";
+    let reason =
+        "it may have run before the cluster was recovered, and --at-most-once forbids another attempt";
     let mut changes = Vec::new();
     for job in state.cron_jobs().filter(|job| job.spec.at_most_once) {
         for run in job.active_runs().filter(|run| !has_started_all_tasks(state, run)) {
-            changes.extend(job.end_run(state, run, (CronRunState::Failed, why.into()), now));
+            changes.extend(job.end_run(state, run, (CronRunState::Failed, reason.into()), now));
         }
         changes.extend(skip_due_times(job, now));
     }

@@ -34,7 +34,7 @@ pub(super) fn check(
     if state.feature_level() < level::VOLUME_OBJECTS {
         return Ok(Vec::new());
     }
-    let (mut services, mut more) = (BTreeSet::new(), Vec::new());
+    let (mut services, mut extra_changes) = (BTreeSet::new(), Vec::new());
     let has_mounts = |spec: &crate::model::ServiceSpec| spec.task.mounts().next().is_some();
     for change in changes {
         match change {
@@ -49,7 +49,7 @@ pub(super) fn check(
             }
             Change::RemoveNode { node, .. }
             | Change::SetNodeStatus { node, status: NodeStatus::Left, .. } => {
-                more.extend(check_node_removal(state, *node, policy)?);
+                extra_changes.extend(check_node_removal(state, *node, policy)?);
             }
             _ => {}
         }
@@ -58,9 +58,9 @@ pub(super) fn check(
         let mut transaction = Transaction::new(state.clone(), state.applied_index() + 1, now);
         let applied = changes.iter().try_for_each(|change| transaction.apply(change));
         applied.map_err(|stale| Rejection::Conflict(stale.to_string()))?;
-        more.extend(check_services(state, &transaction.state, &services, policy)?);
+        extra_changes.extend(check_services(state, &transaction.state, &services, policy)?);
     }
-    Ok(more)
+    Ok(extra_changes)
 }
 
 fn check_node_removal(state: &State, id: NodeId, policy: DataPolicy) -> Result<Vec<Change>, Rejection> {
@@ -83,8 +83,8 @@ fn check_node_removal(state: &State, id: NodeId, policy: DataPolicy) -> Result<V
         )));
     }
     let index = VolumeIndex::new(state);
-    let here = state.cluster_volumes().filter(|volume| volume.single_home() == Some(id));
-    let changes = here.map(|volume| {
+    let node_volumes = state.cluster_volumes().filter(|volume| volume.single_home() == Some(id));
+    let changes = node_volumes.map(|volume| {
         let (volume, mut users) = (Volume::clone(volume), index.users(&volume.name).peekable());
         let is_used = users.peek().is_some();
         let is_needed = needed.iter().any(|(needed, _)| needed.name == volume.name);
@@ -116,33 +116,34 @@ fn check_services(
     for service in services.iter().filter_map(|id| after.service(*id)) {
         check_drivers(before, service)?;
     }
-    let (earlier, index) = (VolumeIndex::new(before), VolumeIndex::new(after));
+    let (previous_index, index) = (VolumeIndex::new(before), VolumeIndex::new(after));
     let (mut checked, mut abandoned) = (BTreeSet::new(), BTreeMap::new());
     for unit in index.slots.iter().filter(|unit| services.contains(&unit.service.id) && unit.is_active()) {
-        let former = earlier.slots.iter().find(|it| (it.service.id, it.slot) == (unit.service.id, unit.slot));
-        if let Some(why) = displaced_claim(after, &index, unit)
-            && former.is_none_or(|former| displaced_claim(before, &earlier, former).is_none())
+        let previous =
+            previous_index.slots.iter().find(|it| (it.service.id, it.slot) == (unit.service.id, unit.slot));
+        if let Some(reason) = displaced_claim(after, &index, unit)
+            && previous.is_none_or(|previous| displaced_claim(before, &previous_index, previous).is_none())
         {
-            return Err(Rejection::FailedPrecondition(why));
+            return Err(Rejection::FailedPrecondition(reason));
         }
         for used in unit.volume_uses.iter().filter(|used| used.in_placement_group) {
             // `service create` may reuse a name on another node, which only causes a warning.
             let is_lenient =
-                former.is_none() && unit.service.declaration.is_none() && unit.service.run_of.is_none();
+                previous.is_none() && unit.service.declaration.is_none() && unit.service.run_of.is_none();
             let split = placement_conflict(after, &index, used);
-            if let Some(why) = split.as_ref().filter(|_| !is_lenient && checked.insert(&used.name)) {
+            if let Some(reason) = split.as_ref().filter(|_| !is_lenient && checked.insert(&used.name)) {
                 let was_split =
-                    placement_conflict(before, &earlier, used).is_some() || is_per_node(before, used);
+                    placement_conflict(before, &previous_index, used).is_some() || is_per_node(before, used);
                 if used.kind != VolumeKind::HostPath && !was_split {
                     return Err(Rejection::FailedPrecondition(format!(
-                        "the services that share volume {} must run on one node, but {why}\nhelp: if each node is \
+                        "the services that share volume {} must run on one node, but {reason}\nhelp: if each node is \
                          meant to have its own copy, declare that with `x-scope: node` or `scope=node`",
                         used.name
                     )));
                 }
             }
-            let stranded = find_stranded_volume(after, unit, former, used, policy)
-                .filter(|_| split.is_none() || former.is_some());
+            let stranded = find_stranded_volume(after, unit, previous, used, policy)
+                .filter(|_| split.is_none() || previous.is_some());
             if let Some((volume, message)) = stranded {
                 if policy != DataPolicy::Abandon {
                     return Err(Rejection::FailedPrecondition(message));
@@ -209,7 +210,7 @@ fn is_per_node(state: &State, used: &VolumeUse) -> bool {
 fn find_stranded_volume<'a>(
     state: &'a State,
     unit: &VolumeSlot,
-    former: Option<&VolumeSlot>,
+    previous: Option<&VolumeSlot>,
     used: &VolumeUse,
     policy: DataPolicy,
 ) -> Option<(&'a Volume, String)> {
@@ -219,10 +220,10 @@ fn find_stranded_volume<'a>(
         VolumeScope::Single => {
             volume.home.filter(|_| volume.kind.is_managed() || volume.origin == VolumeOrigin::Stored)
         }
-        _ => former?.tasks.iter().rev().find(|task| crate::volume_use::has_run(task))?.node,
+        _ => previous?.tasks.iter().rev().find(|task| crate::volume_use::has_run(task))?.node,
     };
     let home = state.node(home?)?;
-    let is_new = former.is_none_or(|former| former.allows_node(home));
+    let is_new = previous.is_none_or(|previous| previous.allows_node(home));
     let is_manually_created =
         state.reported_copies(home.id).iter().any(|copy| copy.name == used.name && copy.has_options);
     if unit.allows_node(home)
@@ -237,7 +238,8 @@ fn find_stranded_volume<'a>(
     let is_abandoned = policy == DataPolicy::Abandon && home.status.is_lost();
     let why = moves::immovable_reason(state, volume).or_else(|| is_abandoned.then(String::new))?;
     let name = &unit.service.spec.name;
-    let flag = match former.is_some() && unit.service.run_of.is_none() || unit.service.declaration.is_some() {
+    let flag = match previous.is_some() && unit.service.run_of.is_none() || unit.service.declaration.is_some()
+    {
         true => "--abandon-data".to_owned(),
         false => format!("`rswarm volume reset {}`", volume.name),
     };
@@ -257,14 +259,16 @@ fn check_drivers(state: &State, service: &Service) -> Result<(), Rejection> {
         }
         _ => None,
     };
-    let Some(former) = state.service(service.id) else { return Ok(()) };
-    let before: BTreeMap<String, bool> = former.spec.task.mounts().filter_map(is_mounted).collect();
+    let Some(previous) = state.service(service.id) else { return Ok(()) };
+    let before: BTreeMap<String, bool> = previous.spec.task.mounts().filter_map(is_mounted).collect();
     let is_manually_created = |name: &str| {
         state.volume_reports().flat_map(|it| &it.copies).any(|it| it.name == name && it.has_options)
     };
     let mut switched = service.spec.task.mounts().filter_map(is_mounted);
     match switched.find(|(name, mounted)| {
-        before.get(name).is_some_and(|was| was != mounted && (*was || !is_manually_created(name)))
+        before
+            .get(name)
+            .is_some_and(|was_mounted| was_mounted != mounted && (*was_mounted || !is_manually_created(name)))
     }) {
         Some((name, _)) => Err(Rejection::FailedPrecondition(format!(
             "volume {name} of {} cannot change between local storage and a mounted file system; give the new volume \

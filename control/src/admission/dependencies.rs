@@ -26,13 +26,14 @@ pub(super) fn check(
             return Err(missing_dependency_error(name, &spec.name));
         }
     }
-    let of = |name: &str| match name == spec.name {
+    let dependencies_of = |name: &str| match name == spec.name {
         true => Some(&spec.depends_on),
         false => state.service_by_name(name).map(|service| &service.spec.depends_on),
     };
     // A new service can be part of a cycle only if an existing service already depends on its name.
     let is_named = || state.services().any(|other| other.spec.depends_on.contains_key(&spec.name));
-    let cycle = if added.is_empty() || !is_named() { None } else { find_cycle_through(&spec.name, of) };
+    let cycle =
+        if added.is_empty() || !is_named() { None } else { find_cycle_through(&spec.name, dependencies_of) };
     cycle.map_or(Ok(()), reject_cycle)
 }
 
@@ -51,18 +52,18 @@ pub(super) fn check_set(state: &State, set: &DeclaredSet) -> Result<(), Rejectio
             return Err(missing_dependency_error(dependency, name));
         }
     }
-    let of = |name: &str| {
+    let dependencies_of = |name: &str| {
         let existing = || state.service_by_name(name).map(|service| &service.spec.depends_on);
         declared.get(name).copied().or_else(existing)
     };
-    let mut all: BTreeMap<&str, &Dependencies> =
+    let mut graph: BTreeMap<&str, &Dependencies> =
         state.services().map(|service| (service.spec.name.as_str(), &service.spec.depends_on)).collect();
-    all.extend(&declared);
-    let (_, cyclic) = dependency_order(&all);
+    graph.extend(&declared);
+    let (_, cyclic) = dependency_order(&graph);
     let cycle = cyclic
         .into_iter()
         .filter(|name| declared.contains_key(name))
-        .find_map(|name| find_cycle_through(name, of));
+        .find_map(|name| find_cycle_through(name, dependencies_of));
     cycle.map_or(Ok(()), reject_cycle)
 }
 

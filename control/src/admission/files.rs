@@ -17,21 +17,21 @@ pub(super) fn check(spec: &ContainerSpec) -> Result<(), Rejection> {
             return invalid(format!("too many {what} in a container (maximum {FILES_MAX})"));
         }
     }
-    let mut taken: BTreeSet<String> =
+    let mut used_targets: BTreeSet<String> =
         spec.mounts.iter().map(|mount| normalize_path(mount.target())).collect();
     for target in spec.options.extra_targets() {
         let (path, target_text) = (normalize_path(target), sanitize_for_display(target));
         if !is_path(target) || path.is_empty() {
             return invalid(format!("mount: target `{target_text}` is not an absolute path below /"));
         }
-        if !taken.insert(path) {
+        if !used_targets.insert(path) {
             return invalid(format!("mount: duplicate target `{target_text}`"));
         }
     }
     for (kind, file) in spec.options.content_files().filter(|(_, file)| !file.as_env) {
         check_file(kind, file)?;
         let path = file.path(kind);
-        if !taken.insert(normalize_path(&path)) {
+        if !used_targets.insert(normalize_path(&path)) {
             return invalid(format!("{kind} {}: duplicate mount point {path}", file.name));
         }
     }

@@ -34,20 +34,26 @@ pub(super) fn check(
     }
     let Some(settings) = state.cluster().map(|cluster| &cluster.settings) else { return Ok(()) };
     crate::http::ui::check_service(state, spec, before)?;
-    let mut taken = exclusive_routes(settings, spec);
-    let held =
-        before.filter(|_| !taken.is_empty()).map(|it| exclusive_routes(settings, it)).unwrap_or_default();
-    taken.retain(|route| {
-        !held.iter().any(|held| held.rule == route.rule && held.entry_points == route.entry_points)
+    let mut claimed_routes = exclusive_routes(settings, spec);
+    let existing = before
+        .filter(|_| !claimed_routes.is_empty())
+        .map(|it| exclusive_routes(settings, it))
+        .unwrap_or_default();
+    claimed_routes.retain(|route| {
+        !existing
+            .iter()
+            .any(|existing| existing.rule == route.rule && existing.entry_points == route.entry_points)
     });
-    if taken.is_empty() {
+    if claimed_routes.is_empty() {
         return Ok(());
     }
-    webhooks::check_routes(state, &spec.name, &taken)?;
-    let others = state.services().filter(|other| other.spec.name != spec.name);
-    let holders = others.filter_map(|other| {
-        let held = exclusive_routes(settings, &other.spec);
-        let route = taken.iter().find(|route| held.iter().any(|held| held.conflicts_with(route)))?;
+    webhooks::check_routes(state, &spec.name, &claimed_routes)?;
+    let other_services = state.services().filter(|other| other.spec.name != spec.name);
+    let holders = other_services.filter_map(|other| {
+        let existing = exclusive_routes(settings, &other.spec);
+        let route = claimed_routes
+            .iter()
+            .find(|route| existing.iter().any(|existing| existing.conflicts_with(route)))?;
         Some((other, route))
     });
     match holders.min_by_key(|(holder, _)| holder.meta.number) {
@@ -90,14 +96,15 @@ pub(super) fn check_settings(state: &State, settings: &Settings, before: &Settin
     let Some(new) = &settings.http.labels else { return Ok(()) };
     check_label_settings(new)?;
     // A default middleware that cannot be used would block every router.
-    let former = before.http.labels.as_ref().map(|it| &it.default_middlewares[..]).unwrap_or_default();
-    let all: Vec<_> = state
+    let previous_middlewares =
+        before.http.labels.as_ref().map(|it| &it.default_middlewares[..]).unwrap_or_default();
+    let service_labels: Vec<_> = state
         .services()
         .filter(|service| namespace_of(&service.spec.name) == DEFAULT_NAMESPACE)
         .map(|service| http::exposed_labels(settings, &service.spec))
         .collect();
-    let shared = labels::shared_middlewares(&all);
-    let mut added = new.default_middlewares.iter().filter(|name| !former.contains(name));
+    let shared = labels::shared_middlewares(&service_labels);
+    let mut added = new.default_middlewares.iter().filter(|name| !previous_middlewares.contains(name));
     match added.find_map(|name| labels::check_middleware(name, &shared)) {
         Some(reason) => invalid(format!("default {reason}; deploy the service that defines it first")),
         None => Ok(()),
@@ -139,8 +146,8 @@ fn validate_routes(state: &State, spec: &ServiceSpec) -> Result<(), Rejection> {
                 "http: a route can have at most {OPTIONS_MAX} options of up to {OPTION_BYTES_MAX} bytes each"
             ));
         }
-        if let Err(why) = route.to_gateway_route() {
-            return invalid(format!("http: {why}"));
+        if let Err(reason) = route.to_gateway_route() {
+            return invalid(format!("http: {reason}"));
         }
         if route.port == 0 {
             return invalid("http: invalid port 0");

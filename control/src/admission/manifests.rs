@@ -12,19 +12,19 @@ const NAMESPACE_BYTES_MAX: usize = 128 << 20;
 pub(super) fn write(
     state: &State,
     namespace: &str,
-    put: &[Manifest],
+    upserts: &[Manifest],
     remove: &[Manifest],
 ) -> AdmissionResult {
     has_level(state, level::NAMESPACES)?;
     if !namespace.is_empty() {
         namespaces::find_namespace(state, namespace)?;
     }
-    let usage = |all: &mut dyn Iterator<Item = &Manifest>| {
-        all.fold([0, 0], |[count, bytes], it| [count + 1, bytes + size(state, it)])
+    let usage = |manifests: &mut dyn Iterator<Item = &Manifest>| {
+        manifests.fold([0, 0], |[count, bytes], it| [count + 1, bytes + size(state, it)])
     };
     let used = usage(&mut state.manifests_in(namespace).map(|it| &**it));
-    let freed = usage(&mut put.iter().chain(remove).filter_map(|it| current(state, it)));
-    let added = usage(&mut put.iter());
+    let freed = usage(&mut upserts.iter().chain(remove).filter_map(|it| current(state, it)));
+    let added = usage(&mut upserts.iter());
     let exceeds = |at: usize, max| added[at] > freed[at] && used[at] + added[at] - freed[at] > max;
     if exceeds(0, OBJECTS_MAX) || exceeds(1, NAMESPACE_BYTES_MAX) {
         return validate::invalid(format!(
@@ -32,7 +32,7 @@ pub(super) fn write(
             NAMESPACE_BYTES_MAX >> 20
         ));
     }
-    let puts = put.iter().map(|it| Change::PutManifest(Box::new(it.clone())));
+    let puts = upserts.iter().map(|it| Change::PutManifest(Box::new(it.clone())));
     Ok((remove.iter().map(removal).chain(puts).collect(), RequestResult::Done))
 }
 
@@ -74,9 +74,9 @@ pub(super) fn restore(state: &State, owner: &str, released: &[Manifest]) -> Resu
         |it: &Manifest| released.iter().any(|other| other.kind == it.kind && other.name == it.name);
     let mut changes =
         Vec::from_iter(state.manifests_of(owner).filter(|it| !is_released(it)).map(|it| removal(it)));
-    for former in released {
-        let mut new = Manifest { version: 0, deleted_at: None, ..former.clone() };
-        if let Some(old) = current(state, former) {
+    for previous in released {
+        let mut new = Manifest { version: 0, deleted_at: None, ..previous.clone() };
+        if let Some(old) = current(state, previous) {
             if old.owner != owner {
                 return Err(Rejection::FailedPrecondition(format!(
                     "{}/{} no longer belongs to {owner}; delete it first",

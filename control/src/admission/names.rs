@@ -33,14 +33,14 @@ pub(super) fn check(
 ) -> Result<(), Rejection> {
     check_label_lengths(spec, before)?;
     check_named_endpoints(spec)?;
-    let has = |network: NetworkId, name: DiscoveryName<'_>| {
-        before.is_some_and(|before| discovery_names(before, network).any(|own| own == name))
+    let had_name = |network: NetworkId, name: DiscoveryName<'_>| {
+        before.is_some_and(|before| discovery_names(before, network).any(|existing| existing == name))
     };
-    let taken =
+    let claimed_names =
         spec.task.networks.iter().flat_map(|id| discovery_names(spec, *id).map(move |name| (*id, name)));
-    let taken: Vec<(NetworkId, DiscoveryName<'_>)> =
-        taken.filter(|(network, name)| !has(*network, *name)).collect();
-    for (network, name) in &taken {
+    let claimed_names: Vec<(NetworkId, DiscoveryName<'_>)> =
+        claimed_names.filter(|(network, name)| !had_name(*network, *name)).collect();
+    for (network, name) in &claimed_names {
         if name.is_alias && is_task_name(name.text, local_name(&spec.name)) {
             return Err(name_conflict_error(
                 state,
@@ -51,18 +51,18 @@ pub(super) fn check(
             ));
         }
     }
-    if taken.is_empty() {
+    if claimed_names.is_empty() {
         return Ok(());
     }
     for other in state
         .services()
         .filter(|other| other.spec.name != spec.name && same_namespace(&other.spec.name, &spec.name))
     {
-        for (network, name) in &taken {
-            if let Some(why) =
+        for (network, name) in &claimed_names {
+            if let Some(reason) =
                 discovery_names(&other.spec, *network).find_map(|held| conflict_reason(*name, held))
             {
-                return Err(name_conflict_error(state, *network, *name, &other.spec.name, why));
+                return Err(name_conflict_error(state, *network, *name, &other.spec.name, reason));
             }
         }
     }
@@ -72,15 +72,15 @@ pub(super) fn check(
 const SRV_RECORDS_MAX: usize = 256;
 
 fn check_pools(spec: &ServiceSpec) -> Result<(), Rejection> {
-    let named = &spec.endpoint.named;
-    for endpoint in named.iter().filter(|it| it.role().is_some()) {
-        let why = if matches!(endpoint.kind(), EndpointKind::Cname(_)) {
+    let named_endpoints = &spec.endpoint.named;
+    for endpoint in named_endpoints.iter().filter(|it| it.role().is_some()) {
+        let reason = if matches!(endpoint.kind(), EndpointKind::Cname(_)) {
             "a CNAME cannot be a frontend or a backend"
         } else if spec.strategy.is_some_and(|it| it.canary.is_some()) {
             "a pool balances across all tasks, so its services cannot have a canary"
         } else if spec.endpoint.frontend().is_none() {
             continue;
-        } else if named.len() > 1 || spec.mode.replicas() != Some(0) {
+        } else if named_endpoints.len() > 1 || spec.mode.replicas() != Some(0) {
             "a frontend needs its own service, with 0 replicas and no other endpoint"
         } else if !spec.endpoint.allow.is_empty() {
             "a frontend cannot have an allow list; give one to each backend"
@@ -89,22 +89,22 @@ fn check_pools(spec: &ServiceSpec) -> Result<(), Rejection> {
         } else {
             continue;
         };
-        return invalid(format!("endpoint {}: {why}", endpoint.name()));
+        return invalid(format!("endpoint {}: {reason}", endpoint.name()));
     }
     Ok(())
 }
 
 fn check_named_endpoints(spec: &ServiceSpec) -> Result<(), Rejection> {
-    let named = &spec.endpoint.named;
-    if named.len() > ENDPOINTS_MAX {
+    let named_endpoints = &spec.endpoint.named;
+    if named_endpoints.len() > ENDPOINTS_MAX {
         return invalid(format!("endpoint: too many named endpoints (maximum {ENDPOINTS_MAX})"));
     }
-    if named.iter().filter_map(|it| it.ports()).flatten().count() > MAPPED_PORTS_MAX {
+    if named_endpoints.iter().filter_map(|it| it.ports()).flatten().count() > MAPPED_PORTS_MAX {
         return invalid(format!("endpoint: too many mapped ports (maximum {MAPPED_PORTS_MAX} per service)"));
     }
     check_pools(spec)?;
     let subsets = spec.endpoint.subsets.iter().map(|it| &it.named);
-    for endpoints in subsets.chain([named]) {
+    for endpoints in subsets.chain([named_endpoints]) {
         if endpoints.iter().flat_map(|it| it.srv()).count() > SRV_RECORDS_MAX {
             return invalid(format!(
                 "endpoint: too many SRV records (maximum {SRV_RECORDS_MAX} per service)"
@@ -112,7 +112,7 @@ fn check_named_endpoints(spec: &ServiceSpec) -> Result<(), Rejection> {
         }
     }
     let mut seen = std::collections::BTreeSet::new();
-    match named.iter().map(|it| it.name()).find(|name| !seen.insert(*name)) {
+    match named_endpoints.iter().map(|it| it.name()).find(|name| !seen.insert(*name)) {
         Some(name) => invalid(format!(
             "endpoint {name} is defined twice; list its ports together: {name}=80:8080,443:8443"
         )),
@@ -123,21 +123,29 @@ fn check_named_endpoints(spec: &ServiceSpec) -> Result<(), Rejection> {
 /// Named endpoints can be shared like aliases, even one that replaces the service's own name.
 fn discovery_names(spec: &ServiceSpec, network: NetworkId) -> impl Iterator<Item = DiscoveryName<'_>> {
     let joins = spec.task.networks.contains(&network);
-    let own = joins.then_some(DiscoveryName { text: local_name(&spec.name), is_alias: false });
+    let service_name = joins.then_some(DiscoveryName { text: local_name(&spec.name), is_alias: false });
     let aliases = spec.endpoint.aliases.get(&network).into_iter().flatten();
-    let named = spec.endpoint.named.iter().filter(move |_| joins).map(|it| it.name());
-    let shared = aliases.map(String::as_str).chain(named).map(|text| DiscoveryName { text, is_alias: true });
-    own.filter(|own| spec.endpoint.find_named(own.text).is_none()).into_iter().chain(shared)
+    let endpoint_names = spec.endpoint.named.iter().filter(move |_| joins).map(|it| it.name());
+    let shared =
+        aliases.map(String::as_str).chain(endpoint_names).map(|text| DiscoveryName { text, is_alias: true });
+    service_name
+        .filter(|service_name| spec.endpoint.find_named(service_name.text).is_none())
+        .into_iter()
+        .chain(shared)
 }
 
-/// Why a service cannot claim `name` while another service has `held`; `None` if it can. Services can share aliases.
-fn conflict_reason(name: DiscoveryName<'_>, held: DiscoveryName<'_>) -> Option<&'static str> {
-    let same = name.text.eq_ignore_ascii_case(held.text);
-    match (name.is_alias, held.is_alias) {
-        (false, false) => same.then_some("DNS names are case-insensitive"),
-        (true, false) if is_task_name(name.text, held.text) => Some("that form is reserved for its tasks"),
-        (true, false) => same.then_some("it is the service's name"),
-        (false, true) => (same || is_task_name(held.text, name.text)).then_some("it is an alias there"),
+/// Why a service cannot claim `name` while another service has `existing`; `None` if it can. Services can share aliases.
+fn conflict_reason(name: DiscoveryName<'_>, existing: DiscoveryName<'_>) -> Option<&'static str> {
+    let is_same_name = name.text.eq_ignore_ascii_case(existing.text);
+    match (name.is_alias, existing.is_alias) {
+        (false, false) => is_same_name.then_some("DNS names are case-insensitive"),
+        (true, false) if is_task_name(name.text, existing.text) => {
+            Some("that form is reserved for its tasks")
+        }
+        (true, false) => is_same_name.then_some("it is the service's name"),
+        (false, true) => {
+            (is_same_name || is_task_name(existing.text, name.text)).then_some("it is an alias there")
+        }
         (true, true) => None,
     }
 }
@@ -169,8 +177,9 @@ fn name_conflict_error(
 /// Checks the label lengths of the names that containers look up, because resolvers reject longer ones.
 fn check_label_lengths(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Rejection> {
     let is_long = |name: &&String| name.split('.').any(|label| label.len() > LABEL_MAX);
-    let has = |name: &&String| before.is_some_and(|before| dns_names(before).any(|own| own == *name));
-    match dns_names(spec).filter(is_long).find(|name| !has(name)) {
+    let had_name =
+        |name: &&String| before.is_some_and(|before| dns_names(before).any(|existing| existing == *name));
+    match dns_names(spec).filter(is_long).find(|name| !had_name(name)) {
         None => Ok(()),
         Some(name) => invalid(format!(
             "`{}`: a DNS label must not exceed {LABEL_MAX} characters",

@@ -88,9 +88,9 @@ fn check_settings(settings: &Namespace, now: Timestamp) -> Result<(), Rejection>
     let Namespace { defaults, container_min, container_max, .. } = settings;
     namespaces::validate_policy(&settings.policy)?;
     if let Some(kind) = settings.host_access.iter().find(|it| HostAccess::of(it).is_none()) {
-        let all = Vec::from_iter(HostAccess::ALL.iter().map(|it| it.word())).join(", ");
+        let choices = Vec::from_iter(HostAccess::ALL.iter().map(|it| it.word())).join(", ");
         return invalid(format!(
-            "unknown kind of host access `{}`; valid kinds: {all}",
+            "unknown kind of host access `{}`; valid kinds: {choices}",
             sanitize_for_display(kind)
         ));
     }
@@ -151,11 +151,13 @@ fn check_empty(state: &State, name: &str, verb: &str) -> Result<(), Rejection> {
             .into_iter()
             .map(|(kind, object)| format!("{kind} {object}")),
     );
-    let more = match objects.len() {
+    let suffix = match objects.len() {
         0 => return Ok(()),
         1..=LISTED_MAX => String::new(),
         count => format!(" and {} more", count - LISTED_MAX),
     };
-    let listed = Vec::from_iter(objects.into_iter().take(LISTED_MAX)).join(", ");
-    Err(Rejection::FailedPrecondition(format!("namespace {name} {verb} {listed}{more}; remove them first")))
+    let object_list = Vec::from_iter(objects.into_iter().take(LISTED_MAX)).join(", ");
+    Err(Rejection::FailedPrecondition(format!(
+        "namespace {name} {verb} {object_list}{suffix}; remove them first"
+    )))
 }

@@ -151,9 +151,9 @@ pub(super) fn replace_default(
     let network = find_network(state, text)?;
     let name = &network.name;
     if !network.is_default() {
-        let how = address_pools::subnet_change_hint(&network);
+        let hint = address_pools::subnet_change_hint(&network);
         return validate::invalid(format!(
-            "only the default network's subnet can be changed; for {name}, {how}"
+            "only the default network's subnet can be changed; for {name}, {hint}"
         ));
     }
     support::has_level(state, level::ADDRESS_POOLS)?;
@@ -227,7 +227,7 @@ fn free_default_subnet(
     settings: &Settings,
     current: &Network,
 ) -> Result<Subnet, Rejection> {
-    occupied.taken.retain(|taken| *taken != current.subnet);
+    occupied.taken.retain(|used| *used != current.subnet);
     let is_routed = |subnet: &Subnet| occupied.routes.iter().any(|route| route.overlaps(*subnet));
     let subnet = match current.name == address_pools::DEFAULT_NETWORK {
         true => occupied.for_default_network(settings),

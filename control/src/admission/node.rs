@@ -215,7 +215,7 @@ pub(super) fn update(state: &State, update: &NodeUpdate) -> AdmissionResult {
 /// The node's taints after the update, sorted.
 fn updated_taints(node: &Node, update: &NodeUpdate) -> Result<Vec<Taint>, Rejection> {
     let mut taints = node.taints.clone();
-    taints.retain(|taint| !update.taints_rm.iter().any(|gone| gone.tolerates(taint)));
+    taints.retain(|taint| !update.taints_rm.iter().any(|removal| removal.tolerates(taint)));
     for added in &update.taints_add {
         if added.value.len() > 255 || added.value.chars().any(char::is_control) {
             return validate::invalid(format!("taint `{}`: its value is too long or unprintable", added.key));

@@ -80,7 +80,7 @@ impl EmptyCluster {
     pub fn check(&self, mut set: DeclaredSet) -> Result<(), Rejection> {
         // A real cluster's default network has an unknown subnet, so the simulated one must not cause a conflict.
         let overlaps = |spec: &NetworkSpec| {
-            spec.subnet.is_some_and(|own| self.0.networks().any(|it| it.subnet.overlaps(own)))
+            spec.subnet.is_some_and(|subnet| self.0.networks().any(|it| it.subnet.overlaps(subnet)))
         };
         set.networks
             .iter_mut()

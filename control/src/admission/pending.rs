@@ -56,14 +56,14 @@ pub(super) fn update_pending_specs(
     else {
         return (changes, response);
     };
-    let mut rest = ServiceSpec { mode: service.spec.mode.clone(), ..ServiceSpec::clone(spec) };
-    Arc::make_mut(&mut rest.task).force = service.spec.task.force;
-    rest.spelling.clone_from(&service.spec.spelling);
+    let mut normalized = ServiceSpec { mode: service.spec.mode.clone(), ..ServiceSpec::clone(spec) };
+    Arc::make_mut(&mut normalized.task).force = service.spec.task.force;
+    normalized.spelling.clone_from(&service.spec.spelling);
     let mut pending = pending.clone();
     if spec.mode != service.spec.mode {
         pending.spec.mode = spec.mode.clone();
     }
-    changes.push(set_pending_change(service, &changes, (rest == service.spec).then_some(pending)));
+    changes.push(set_pending_change(service, &changes, (normalized == service.spec).then_some(pending)));
     (changes, response)
 }
 
@@ -102,13 +102,13 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> AdmissionR
     Ok((changes, RequestResult::Service(service.id)))
 }
 
-/// Builds the change that sets or drops a pending spec. `earlier` holds the changes that precede it in the proposal.
+/// Builds the change that sets or drops a pending spec. `earlier_changes` holds the changes that precede it in the proposal.
 pub(super) fn set_pending_change(
     service: &Service,
-    earlier: &[Change],
+    earlier_changes: &[Change],
     pending: Option<PendingSpec>,
 ) -> Change {
-    let is_changed = earlier.iter().any(|change| change.versioned_object() == Some(service.id.0));
+    let is_changed = earlier_changes.iter().any(|change| change.versioned_object() == Some(service.id.0));
     let version = Some(service.meta.version).filter(|_| !is_changed);
     Change::SetPending { service: service.id, version, pending: pending.map(Box::new) }
 }

@@ -52,7 +52,7 @@ pub(super) fn check_headers(what: &str, headers: &[String]) -> Result<(), Reject
 
 fn check_container(spec: &ContainerSpec) -> Result<(), Rejection> {
     let options = &spec.options;
-    for (what, count) in [
+    for (field_name, count) in [
         ("scratch volumes, content directories and field files", options.extra_targets().count()),
         ("created bind sources", options.created_sources.len()),
         ("subpaths", options.subpaths.len()),
@@ -60,7 +60,7 @@ fn check_container(spec: &ContainerSpec) -> Result<(), Rejection> {
         ("lifecycle hooks", options.post_start.len() + options.pre_stop.len()),
     ] {
         if count > ENTRIES_MAX {
-            return invalid(format!("too many {what} in a container (maximum {ENTRIES_MAX})"));
+            return invalid(format!("too many {field_name} in a container (maximum {ENTRIES_MAX})"));
         }
     }
     options.subpaths.iter().try_for_each(|(target, path)| check_subpath(spec, target, path))?;
@@ -111,25 +111,29 @@ fn check_subpath(spec: &ContainerSpec, target: &str, path: &str) -> Result<(), R
     ))
 }
 
-fn check_hook(what: &str, hook: &LifecycleHook) -> Result<(), Rejection> {
+fn check_hook(hook_name: &str, hook: &LifecycleHook) -> Result<(), Rejection> {
     let LifecycleHook { action, sleep, user, workdir, env } = hook;
-    action.iter().try_for_each(|action| probe(what, action))?;
+    action.iter().try_for_each(|action| probe(hook_name, action))?;
     if sleep > PROBE_DURATION_RANGE.end() {
-        return invalid(format!("{what}: the sleep must not exceed 24 h"));
+        return invalid(format!("{hook_name}: the sleep must not exceed 24 h"));
     }
     let args = match action {
         Some(Probe::Command(args)) => args.as_slice(),
         Some(Probe::Shell(line)) => std::slice::from_ref(line),
         _ if user.is_empty() && workdir.is_empty() && env.is_empty() => return Ok(()),
-        _ => return invalid(format!("{what}: only a command has a user, a working directory and variables")),
+        _ => {
+            return invalid(format!(
+                "{hook_name}: only a command has a user, a working directory and variables"
+            ));
+        }
     };
     if !workdir.is_empty() && !is_path(workdir) {
-        return invalid(format!("{what}: `{}` is not an absolute path", sanitize_for_display(workdir)));
+        return invalid(format!("{hook_name}: `{}` is not an absolute path", sanitize_for_display(workdir)));
     }
     let mut texts = args.iter().chain([user, workdir]).chain(env.iter().flat_map(|it| [&it.name, &it.value]));
     let bytes: usize = texts.clone().map(|text| text.len() + 1).sum();
     if bytes > HOOK_BYTES_MAX || texts.any(|text| text.contains('\0')) {
-        return invalid(format!("{what}: must not contain NUL or exceed {HOOK_BYTES_MAX} bytes"));
+        return invalid(format!("{hook_name}: must not contain NUL or exceed {HOOK_BYTES_MAX} bytes"));
     }
     env.iter().try_for_each(|variable| check_variable_name(&variable.name))
 }

@@ -19,7 +19,7 @@ const DOMAINNAME_MAX: usize = 64;
 
 pub(super) fn check(profile: &RuntimeOptions) -> Result<(), Rejection> {
     let RuntimeOptions { groups, hosts, dns, cap_add, cap_drop, sysctls, ulimits, devices, .. } = profile;
-    for (what, count) in [
+    for (field_name, count) in [
         ("groups", groups.len()),
         ("hosts", hosts.len()),
         ("dns", dns.servers.len() + dns.search.len() + dns.options.len()),
@@ -28,16 +28,18 @@ pub(super) fn check(profile: &RuntimeOptions) -> Result<(), Rejection> {
         ("devices", devices.len()),
     ] {
         if count > ENTRIES_MAX {
-            return invalid(format!("{what}: too many entries (maximum {ENTRIES_MAX})"));
+            return invalid(format!("{field_name}: too many entries (maximum {ENTRIES_MAX})"));
         }
     }
     let names = hosts.iter().map(|(name, _)| name);
     let tokens = groups.iter().chain(names).chain(&dns.search).chain(&dns.options);
     let domainname = Some(&profile.domainname).filter(|name| !name.is_empty());
-    if let Some(word) = tokens.chain(domainname).chain(cap_add).chain(cap_drop).find(|word| !is_token(word)) {
+    if let Some(token) =
+        tokens.chain(domainname).chain(cap_add).chain(cap_drop).find(|token| !is_token(token))
+    {
         return invalid(format!(
             "`{}`: names of groups, hosts, domains, DNS options and capabilities must not contain spaces",
-            sanitize_for_display(word)
+            sanitize_for_display(token)
         ));
     }
     for (name, value) in sysctls {
@@ -143,13 +145,13 @@ fn validate_log_driver(log: &LogDriver) -> Result<(), Rejection> {
                 sanitize_for_display(option)
             ));
         }
-        let good = match option.as_str() {
+        let is_valid = match option.as_str() {
             "max-size" => log_bytes(value).is_some_and(|bytes| bytes >= LOG_BYTES_MIN),
             "max-file" => value.parse::<u32>().is_ok_and(|count| (1..=LOG_FILES_MAX).contains(&count)),
             "compress" => ["true", "false"].contains(&value.as_str()),
             _ => is_token(value),
         };
-        if !good {
+        if !is_valid {
             return invalid(format!(
                 "log option {option}: invalid value `{}`; max-size must be at least 64k (such as 10m), max-file 1 to \
                 {LOG_FILES_MAX}, and compress true or false",

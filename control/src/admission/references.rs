@@ -159,6 +159,9 @@ fn mounted_payloads(state: &State, namespace: &str) -> BTreeSet<PayloadId> {
     let of_releases = state.releases().flat_map(|release| &release.set.services).map(|service| &service.spec);
     let specs = of_services.chain(of_releases).chain(state.cron_jobs().map(|cron| &cron.job));
     let tasks = state.tasks().filter(|task| task.is_live()).map(|task| (&task.service_name, &task.spec));
-    let all = specs.map(|spec| (&spec.name, &spec.task)).chain(tasks);
-    all.filter(|(name, _)| namespace_of(name) == namespace).flat_map(|(_, task)| task.payload_ids()).collect()
+    let task_specs = specs.map(|spec| (&spec.name, &spec.task)).chain(tasks);
+    task_specs
+        .filter(|(name, _)| namespace_of(name) == namespace)
+        .flat_map(|(_, task)| task.payload_ids())
+        .collect()
 }

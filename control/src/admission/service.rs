@@ -128,7 +128,7 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> AdmissionR
     if to.is_none() {
         super::strategy::check_rollback(&service)?;
     }
-    let former = match to {
+    let target_revision = match to {
         None => service.previous.last().ok_or_else(|| {
             Rejection::FailedPrecondition(format!("service {name} does not have a previous spec"))
         })?,
@@ -142,17 +142,18 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> AdmissionR
             ))
         })?,
     };
-    if let Some(network) = state.unusable_network(&former.spec) {
-        let why = if state.network(network).is_some() { "is no longer shared" } else { "no longer exists" };
-        let number = former.number;
+    if let Some(network) = state.unusable_network(&target_revision.spec) {
+        let reason =
+            if state.network(network).is_some() { "is no longer shared" } else { "no longer exists" };
+        let number = target_revision.number;
         return Err(Rejection::FailedPrecondition(format!(
-            "network {network}, which revision {number} of service {name} uses, {why}"
+            "network {network}, which revision {number} of service {name} uses, {reason}"
         )));
     }
-    let (mut changes, response) = update_spec(state, &service, former.spec.clone())?;
+    let (mut changes, response) = update_spec(state, &service, target_revision.spec.clone())?;
     for change in &mut changes {
         if let Change::UpdateService { rollback, .. } = change {
-            let message = format!("rollback to revision {} in progress", former.number);
+            let message = format!("rollback to revision {} in progress", target_revision.number);
             *rollback = Some(Rollback { message, failed_task: None, automatic: false });
         }
     }
@@ -162,7 +163,9 @@ pub(super) fn rollback(state: &State, text: &str, to: Option<u64>) -> AdmissionR
 pub(super) fn pause(state: &State, text: &str, pause: bool) -> AdmissionResult {
     let service = find_service(state, text)?;
     let (name, response) = (&service.spec.name, RequestResult::Service(service.id));
-    let rejected = |what: &str| Err(Rejection::FailedPrecondition(format!("service {name} is not {what}")));
+    let rejected = |expected_state: &str| {
+        Err(Rejection::FailedPrecondition(format!("service {name} is not {expected_state}")))
+    };
     let Some(status) = service.update_status.clone() else { return rejected("being updated") };
     let (now, message) = match (status.state, pause) {
         _ if service.active_canary().is_some() => return super::strategy::undecided(&service),

@@ -36,14 +36,14 @@ fn find_removed_services(
     text: &str,
     rejected: Rejection,
 ) -> Result<BTreeSet<ServiceId>, Rejection> {
-    let left = state.tasks().filter(|task| task.is_live() && state.service(task.service).is_none());
-    let named = left.filter(|task| {
+    let leftover_tasks = state.tasks().filter(|task| task.is_live() && state.service(task.service).is_none());
+    let matching_tasks = leftover_tasks.filter(|task| {
         let id = task.service.to_string();
         [&task.service_name, &id, &sibling(&task.service_name, &id)]
             .iter()
             .any(|it| *it == QualifiedName::normalize(text))
     });
-    let services: BTreeSet<ServiceId> = named.map(|task| task.service).collect();
+    let services: BTreeSet<ServiceId> = matching_tasks.map(|task| task.service).collect();
     if services.is_empty() { Err(rejected) } else { Ok(services) }
 }
 

@@ -120,9 +120,9 @@ pub(super) fn end_undeclared_canaries(
 ) -> Vec<Change> {
     let is_declared = |service: &Service| service.spec.strategy.is_some_and(|it| it.canary.is_some());
     let services = set.services.iter().filter_map(|it| after.service_by_name(&it.spec.name));
-    let ended =
+    let undeclared =
         services.filter(|it| !is_declared(it) && before.service(it.id).is_some_and(|old| is_declared(old)));
-    ended
+    undeclared
         .filter(|it| it.active_canary().is_some())
         .filter_map(|it| {
             phase_change(it, CanaryPhase::Promoted, "x-canary was removed; update in progress".into(), now)
@@ -234,7 +234,7 @@ fn check_update(
     spec: &ServiceSpec,
     is_rollback: bool,
 ) -> Result<(), Rejection> {
-    let (name, once) = (&spec.name, spec.strategy.unwrap_or_default().once);
+    let (name, one_time_options) = (&spec.name, spec.strategy.unwrap_or_default().once);
     let stable = service.next_stable_spec();
     if spec.is_partitioned() && spec.task.networks != stable.task.networks {
         return reject(format!(
@@ -242,9 +242,11 @@ fn check_update(
         ));
     }
     if service.next_canary(spec, is_rollback).is_none() {
-        return once.canary.map_or(Ok(()), |_| ineligible(spec, "this update has no new task spec to try"));
+        return one_time_options
+            .canary
+            .map_or(Ok(()), |_| ineligible(spec, "this update has no new task spec to try"));
     }
-    if once.skips_canary {
+    if one_time_options.skips_canary {
         return undecided(service);
     }
     check_eligible(spec).and_then(|()| check_eligible(stable))?;
@@ -306,9 +308,10 @@ fn reset_volumes(
         return reject(format!("task {} has not stopped yet; try again once it has", task.name()));
     }
     let index = VolumeIndex::new(state);
-    let uses = |number| volume_use::slot_uses(state, service, &service.spec.task, Slot::Replica(number));
-    let (shared, mut changes) = (uses(added.end), Vec::new());
-    for used in added.flat_map(uses).filter(|it| it.is_writable && it.kind.is_managed()) {
+    let volume_uses =
+        |number| volume_use::slot_uses(state, service, &service.spec.task, Slot::Replica(number));
+    let (shared, mut changes) = (volume_uses(added.end), Vec::new());
+    for used in added.flat_map(volume_uses).filter(|it| it.is_writable && it.kind.is_managed()) {
         let name = &used.name;
         if shared.iter().any(|it| it.name == *name)
             || state.volume(name).is_none() && index.copies(name).is_empty()
@@ -323,8 +326,8 @@ fn reset_volumes(
     Ok(changes)
 }
 
-fn ineligible(spec: &ServiceSpec, why: &str) -> Result<(), Rejection> {
-    reject(format!("service {} cannot have a canary: {why}", spec.name))
+fn ineligible(spec: &ServiceSpec, reason: &str) -> Result<(), Rejection> {
+    reject(format!("service {} cannot have a canary: {reason}", spec.name))
 }
 
 fn reject<T>(message: String) -> Result<T, Rejection> {

@@ -11,17 +11,17 @@ use std::sync::Arc;
 /// The apply set's upload for a volume. The first match wins, because a release also lists older uploads from services
 /// that were not part of its deployment.
 fn upload_for_volume<'a>(set: &'a DeclaredSet, volume: &str) -> Option<&'a Upload> {
-    let mut all = set.services.iter().flat_map(|service| spec_uploads(&service.spec.task));
-    all.find(|(name, _)| *name == volume).map(|(_, upload)| upload)
+    let mut uploads = set.services.iter().flat_map(|service| spec_uploads(&service.spec.task));
+    uploads.find(|(name, _)| *name == volume).map(|(_, upload)| upload)
 }
 
 /// Puts the set's uploads into a service's spec, with sequence numbers that make them the newest for their volumes.
 pub(super) fn assign_uploads(state: &State, set: &DeclaredSet, spec: &mut ServiceSpec) {
     for (volume, upload) in uploads_mut(spec) {
-        if let Some(wanted) = upload_for_volume(set, volume).filter(|_| !volume.is_empty()) {
+        if let Some(requested) = upload_for_volume(set, volume).filter(|_| !volume.is_empty()) {
             let next =
-                |newest: &Upload| newest.sequence.saturating_add((newest.digest != wanted.digest).into());
-            *upload = Upload { sequence: newest_upload(state, volume).map_or(0, next), ..wanted.clone() };
+                |newest: &Upload| newest.sequence.saturating_add((newest.digest != requested.digest).into());
+            *upload = Upload { sequence: newest_upload(state, volume).map_or(0, next), ..requested.clone() };
         }
     }
 }
@@ -55,8 +55,9 @@ pub(super) fn rollback_set(state: &State, mut set: DeclaredSet) -> DeclaredSet {
         let present = state.service_by_name(&service.spec.name).map(|it| &it.spec).or(template);
         let present = present.into_iter().flat_map(|spec| spec.task.mounts());
         let is_kept = |inner: &&Mount| {
-            let former = || service.spec.task.mounts();
-            former().any(|outer| is_nested(outer, inner)) && former().all(|it| it.target() != inner.target())
+            let previous_mounts = || service.spec.task.mounts();
+            previous_mounts().any(|outer| is_nested(outer, inner))
+                && previous_mounts().all(|it| it.target() != inner.target())
         };
         for mount in present.filter(is_kept).cloned().collect::<Vec<_>>() {
             for container in &mut Arc::make_mut(&mut service.spec.task).containers {
@@ -73,14 +74,15 @@ pub(super) fn rollback_set(state: &State, mut set: DeclaredSet) -> DeclaredSet {
 /// Whether `inner` is a volume for a subpath of `outer`, mounted at that subpath. A rollback keeps such a mount,
 /// because the files written to `inner` are not in `outer`.
 fn is_nested(outer: &Mount, inner: &Mount) -> bool {
-    let (Some(around), Some(name)) = (outer.local_volume_name(), inner.local_volume_name()) else {
+    let (Some(outer_name), Some(name)) = (outer.local_volume_name(), inner.local_volume_name()) else {
         return false;
     };
     let Ok(rest) = Path::new(inner.target()).strip_prefix(outer.target()) else { return false };
     match outer.upload().zip(inner.upload()) {
         Some(((_, outer), (_, inner))) => Path::new(&outer.path).join(rest) == Path::new(&inner.path),
         None => {
-            Upload::is_volume(around) && name.strip_prefix(around).is_some_and(|rest| rest.starts_with('.'))
+            Upload::is_volume(outer_name)
+                && name.strip_prefix(outer_name).is_some_and(|rest| rest.starts_with('.'))
         }
     }
 }
@@ -134,8 +136,8 @@ fn new_uploads_in_set(state: &State, set: &DeclaredSet) -> Vec<(String, Upload)>
                 && newest_upload(state, volume).is_none_or(|it| it.digest != upload.digest)
         }
     };
-    let all = set.services.iter().flat_map(|service| spec_uploads(&service.spec.task));
-    all.filter(is_new).map(|(volume, upload)| (volume.to_owned(), upload.clone())).collect()
+    let uploads = set.services.iter().flat_map(|service| spec_uploads(&service.spec.task));
+    uploads.filter(is_new).map(|(volume, upload)| (volume.to_owned(), upload.clone())).collect()
 }
 
 #[cfg(test)]

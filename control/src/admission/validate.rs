@@ -85,9 +85,9 @@ pub(super) fn check_service(spec: &ServiceSpec) -> Result<(), Rejection> {
             );
         }
     }
-    for (what, config) in [("update", &spec.update), ("rollback", &spec.rollback)] {
+    for (config_name, config) in [("update", &spec.update), ("rollback", &spec.rollback)] {
         if config.max_failure_permille > 1000 {
-            return invalid(format!("{what}: the failure ratio must be between 0 and 1"));
+            return invalid(format!("{config_name}: the failure ratio must be between 0 and 1"));
         }
     }
     if spec.rollback.failure_action == FailureAction::Rollback {
@@ -124,8 +124,8 @@ fn check_aliases(spec: &ServiceSpec) -> Result<(), Rejection> {
 pub(super) fn name(kind: &str, name: &str) -> Result<(), Rejection> {
     let inner = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     let edge = |c: char| c.is_ascii_alphanumeric();
-    let fits = !name.is_empty() && name.len() <= 63;
-    if fits && name.chars().all(inner) && name.starts_with(edge) && name.ends_with(edge) {
+    let has_valid_length = !name.is_empty() && name.len() <= 63;
+    if has_valid_length && name.chars().all(inner) && name.starts_with(edge) && name.ends_with(edge) {
         return Ok(());
     }
     invalid(format!(
@@ -182,19 +182,19 @@ fn check_amounts((limits, reserved): (Resources, Resources)) -> Result<(), Rejec
     Ok(())
 }
 
-fn check_resources(what: &str, resources: Resources) -> Result<(), Rejection> {
+fn check_resources(kind: &str, resources: Resources) -> Result<(), Rejection> {
     if (1..NANO_CPUS_MIN).contains(&resources.nano_cpus) {
-        return invalid(format!("{what}: must be at least 0.001 CPUs"));
+        return invalid(format!("{kind}: must be at least 0.001 CPUs"));
     }
     if (1..MEMORY_BYTES_MIN).contains(&resources.memory_bytes) {
-        return invalid(format!("{what}: must be at least 4 MiB of memory"));
+        return invalid(format!("{kind}: must be at least 4 MiB of memory"));
     }
     Ok(())
 }
 
 fn check_placement(placement: &Placement) -> Result<(), Rejection> {
     let Placement { constraints, platforms, tolerations, affinities, preferences, .. } = placement;
-    for (what, count) in [
+    for (field_name, count) in [
         ("constraints", constraints.len()),
         ("platforms", platforms.len()),
         ("tolerations", tolerations.len()),
@@ -203,7 +203,7 @@ fn check_placement(placement: &Placement) -> Result<(), Rejection> {
         ("skew limits", placement.skew_limits.len()),
     ] {
         if count > RULES_MAX {
-            return invalid(format!("too many {what} (maximum {RULES_MAX})"));
+            return invalid(format!("too many {field_name} (maximum {RULES_MAX})"));
         }
     }
     for limit in &placement.skew_limits {
@@ -226,8 +226,9 @@ fn check_placement(placement: &Placement) -> Result<(), Rejection> {
                 && other.topology_key == affinity.topology_key
                 && other.weight.is_none()
         };
-        let apart = affinities.iter().filter(opposite).any(|other| other.rule == AffinityRule::Apart);
-        if affinity.rule == AffinityRule::Together && affinity.weight.is_none() && apart {
+        let has_anti_affinity =
+            affinities.iter().filter(opposite).any(|other| other.rule == AffinityRule::Apart);
+        if affinity.rule == AffinityRule::Together && affinity.weight.is_none() && has_anti_affinity {
             return invalid(format!(
                 "affinity: a task cannot require both affinity and anti-affinity to {}",
                 affinity.service
@@ -358,7 +359,7 @@ fn check_health(spec: &ContainerSpec) -> Result<(), Rejection> {
     {
         return invalid("health: a disabled health check cannot have other options");
     }
-    for (what, time) in [
+    for (field_name, time) in [
         ("health interval", *interval),
         ("health timeout", *timeout),
         ("health start interval", *start_interval),
@@ -366,7 +367,7 @@ fn check_health(spec: &ContainerSpec) -> Result<(), Rejection> {
         ("readiness timeout", ready.map(|ready| ready.timeout)),
     ] {
         if let Some(time) = time.filter(|time| !PROBE_DURATION_RANGE.contains(time)) {
-            return invalid(format!("{what}: {time:?} is out of range; must be between 1 ms and 24 h"));
+            return invalid(format!("{field_name}: {time:?} is out of range; must be between 1 ms and 24 h"));
         }
     }
     if start_period.is_some_and(|period| period > *PROBE_DURATION_RANGE.end()) {
@@ -375,29 +376,29 @@ fn check_health(spec: &ContainerSpec) -> Result<(), Rejection> {
     if *retries == Some(0) || ready.is_some_and(|ready| ready.retries == 0) {
         return invalid("health and readiness: retries must be at least 1");
     }
-    if let HealthTest::Probe(own) = test {
-        probe("health", own)?;
+    if let HealthTest::Probe(health_probe) = test {
+        probe("health", health_probe)?;
     }
     ready.map_or(Ok(()), |ready| probe("readiness", &ready.probe))
 }
 
-pub(super) fn probe(what: &str, probe: &Probe) -> Result<(), Rejection> {
+pub(super) fn probe(probe_name: &str, probe: &Probe) -> Result<(), Rejection> {
     let texts = match probe {
         Probe::Command(args) if args.first().is_none_or(String::is_empty) => {
-            return invalid(format!("{what}: a probe needs a command to run"));
+            return invalid(format!("{probe_name}: a probe needs a command to run"));
         }
         Probe::Command(args) => args.as_slice(),
         Probe::Shell(line) => std::slice::from_ref(line),
         Probe::Http(HttpProbe { port: 0, .. })
         | Probe::Grpc(crate::model::GrpcProbe { port: 0, .. })
         | Probe::Tcp(0) => {
-            return invalid(format!("{what}: invalid port 0"));
+            return invalid(format!("{probe_name}: invalid port 0"));
         }
         Probe::Http(HttpProbe { path, headers, .. }) => {
-            super::pod_options::check_headers(what, headers)?;
+            super::pod_options::check_headers(probe_name, headers)?;
             if !path.starts_with('/') || path.chars().any(|c| c.is_whitespace() || c.is_control()) {
                 return invalid(format!(
-                    "{what}: invalid path `{}`; it must begin with `/` and contain no spaces",
+                    "{probe_name}: invalid path `{}`; it must begin with `/` and contain no spaces",
                     sanitize_for_display(path)
                 ));
             }
@@ -407,7 +408,7 @@ pub(super) fn probe(what: &str, probe: &Probe) -> Result<(), Rejection> {
         Probe::Tcp(_) => &[],
     };
     if texts.iter().any(|text| text.contains('\0') || text.len() > TEXT_MAX) {
-        return invalid(format!("{what}: probe arguments must not contain NUL or exceed 64 KiB each"));
+        return invalid(format!("{probe_name}: probe arguments must not contain NUL or exceed 64 KiB each"));
     }
     Ok(())
 }
@@ -430,11 +431,11 @@ fn check_endpoint(spec: &EndpointSpec) -> Result<(), Rejection> {
             return invalid("publish: invalid port 0");
         }
         if let Some(published) = port.published {
-            let taken = seen.entry((published, port.protocol)).or_default();
-            if taken.iter().any(|other| other.zip(port.host_ip).is_none_or(|(its, own)| its == own)) {
+            let bound_ips = seen.entry((published, port.protocol)).or_default();
+            if bound_ips.iter().any(|other| other.zip(port.host_ip).is_none_or(|(its, own)| its == own)) {
                 return invalid(format!("publish: duplicate port {published}"));
             }
-            taken.push(port.host_ip);
+            bound_ips.push(port.host_ip);
         }
         if let Some(address) = port.host_ip.filter(|it| it.is_unspecified() || it.is_multicast()) {
             return invalid(format!(
@@ -456,8 +457,9 @@ fn check_subsets(spec: &EndpointSpec) -> Result<(), Rejection> {
         ));
     }
     for subset in &spec.subsets {
-        let is_declared = |own: &crate::model::NamedEndpoint| {
-            spec.find_named(own.name()).is_some_and(|it| it.ports().is_some() == own.ports().is_some())
+        let is_declared = |endpoint: &crate::model::NamedEndpoint| {
+            spec.find_named(endpoint.name())
+                .is_some_and(|it| it.ports().is_some() == endpoint.ports().is_some())
         };
         if (subset.port_targets.len(), subset.route_targets.len()) != (spec.ports.len(), spec.http.len())
             || subset.named.len() > spec.named.len()
@@ -501,10 +503,10 @@ pub(super) fn is_path(path: &str) -> bool {
 
 /// A hostname with placeholders is only checked in full on the task's node.
 fn is_hostname(text: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    text.contains("{{") || (1..=64).contains(&text.len()) && text.chars().all(plain)
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    text.contains("{{") || (1..=64).contains(&text.len()) && text.chars().all(is_allowed)
 }
 
-pub(super) fn invalid<T>(why: impl Into<String>) -> Result<T, Rejection> {
-    Err(Rejection::Invalid(why.into()))
+pub(super) fn invalid<T>(reason: impl Into<String>) -> Result<T, Rejection> {
+    Err(Rejection::Invalid(reason.into()))
 }

@@ -54,8 +54,8 @@ pub(super) fn apply_action(
 ) -> AdmissionResult {
     support::has_level(state, level::VOLUME_OBJECTS)?;
     let name = QualifiedName::normalize(name);
-    let listed = find(state, name)?;
-    let volume = listed.volume.as_deref().cloned().unwrap_or_else(|| Volume::new(name, VolumeKind::Named));
+    let listing = find(state, name)?;
+    let volume = listing.volume.as_deref().cloned().unwrap_or_else(|| Volume::new(name, VolumeKind::Named));
     let index = VolumeIndex::new(state);
     let is_moving = volume.transfer.is_some();
     let changes = match action {
@@ -64,7 +64,7 @@ pub(super) fn apply_action(
         }
         VolumeAction::CancelMove => cancel_move(state, &volume)?,
         VolumeAction::Delete { retention } => {
-            vec![deletion::delete(state, &listed, volume, *retention, now)?]
+            vec![deletion::delete(state, &listing, volume, *retention, now)?]
         }
         _ if is_moving => {
             return Err(Rejection::FailedPrecondition(format!(
@@ -81,12 +81,12 @@ pub(super) fn apply_action(
             vec![Volume { scope, generation, notice, ..volume.into_abandoned(state) }.into_change(true)]
         }
         VolumeAction::Dismiss => {
-            let forgotten = listed.copies.iter().filter(|(node, copy)| listed.is_forgotten(*node, copy));
+            let forgotten = listing.copies.iter().filter(|(node, copy)| listing.is_forgotten(*node, copy));
             let stale =
                 volume.stale.iter().cloned().chain(forgotten.map(|copy| stale_copy(copy, false))).collect();
             vec![Volume { stale, notice: String::new(), failure: String::new(), ..volume }.into_change(false)]
         }
-        VolumeAction::RemoveStale => remove_stale(state, &listed, volume)?,
+        VolumeAction::RemoveStale => remove_stale(state, &listing, volume)?,
     };
     Ok((changes, RequestResult::Done))
 }
@@ -115,8 +115,8 @@ fn begin_move(
         transaction.apply(&changes[0]).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
     }
     let is_there = target.as_ref().is_some_and(|target| volume.single_home() == Some(target.id));
-    if let Some(why) = moves::immovable_reason(state, &volume).filter(|_| !is_there) {
-        return Err(Rejection::FailedPrecondition(why));
+    if let Some(reason) = moves::immovable_reason(state, &volume).filter(|_| !is_there) {
+        return Err(Rejection::FailedPrecondition(reason));
     }
     let planned = moves::plan_move(&transaction.state, index, &name, target.as_ref(), downtime_max, now);
     changes.extend(planned.map_err(Rejection::FailedPrecondition)?);
@@ -183,12 +183,16 @@ fn adopt_copy(
     Ok(vec![volume.with_new_home(node.id, copies, now).into_change(true)])
 }
 
-fn remove_stale(state: &State, listed: &VolumeListing, mut volume: Volume) -> Result<Vec<Change>, Rejection> {
-    let name = &listed.name;
+fn remove_stale(
+    state: &State,
+    listing: &VolumeListing,
+    mut volume: Volume,
+) -> Result<Vec<Change>, Rejection> {
+    let name = &listing.name;
     if matches!(volume.state, VolumeState::Undecided | VolumeState::Conflicted | VolumeState::Lost) {
         return Err(Rejection::FailedPrecondition(volume.describe_missing_home(state)));
     }
-    let stale: Vec<_> = listed.copies.iter().filter(|(node, copy)| listed.is_stale(*node, copy)).collect();
+    let stale: Vec<_> = listing.copies.iter().filter(|(node, copy)| listing.is_stale(*node, copy)).collect();
     let is_old = |node: &NodeId| {
         state.node(*node).filter(|it| level::reported_by_node(&it.description) < level::VOLUME_OBJECTS)
     };
@@ -210,13 +214,13 @@ fn stale_copy((node, copy): &(NodeId, VolumeCopy), discard: bool) -> StaleCopy {
 fn check_single_copy(state: &State, index: &VolumeIndex, volume: &Volume) -> Result<(), Rejection> {
     let name = &volume.name;
     let spread = index.users(name).find(|(_, used)| used.per_node).map(|(unit, _)| &unit.service.spec.name);
-    let why = spread.map(|service| format!("{service} uses a copy on each of its nodes"));
-    match why
+    let reason = spread.map(|service| format!("{service} uses a copy on each of its nodes"));
+    match reason
         .or_else(|| colocation_conflict(state, &index.placement_group(state, name).0))
         .filter(|_| volume.scope != VolumeScope::Single)
     {
-        Some(why) => Err(Rejection::FailedPrecondition(format!(
-            "{} has no single current copy: {why}",
+        Some(reason) => Err(Rejection::FailedPrecondition(format!(
+            "{} has no single current copy: {reason}",
             volume.describe()
         ))),
         None => Ok(()),

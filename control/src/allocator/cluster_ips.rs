@@ -36,14 +36,14 @@ pub fn cluster_ip_holder<'a>(state: &'a State, namespace: &str, name: &str) -> O
 
 /// Completes a transaction on `before` so that it changes no cluster IP, and returns the additional changes.
 pub(crate) fn keep(before: &State, transaction: &mut Transaction) -> Result<Vec<Change>, Rejection> {
-    let (index, mut all) = (before.applied_index() + 1, Vec::new());
+    let (index, mut all_changes) = (before.applied_index() + 1, Vec::new());
     for cluster_ip in affected(before, &transaction.state) {
         for change in cluster_ip.restore(&transaction.state).unwrap_or_default() {
             apply(transaction, &change)?;
-            all.push(change.with_expected_version(index, Change::THIS_ENTRY).unwrap_or(change));
+            all_changes.push(change.with_expected_version(index, Change::THIS_ENTRY).unwrap_or(change));
         }
     }
-    Ok(all)
+    Ok(all_changes)
 }
 
 /// Like [`keep`], for changes that have not been applied.
@@ -88,7 +88,7 @@ impl ClusterIp<'_> {
     /// The changes that give the address to the name's current holder, if that has another one.
     fn restore(&self, state: &State) -> Option<Vec<Change>> {
         let holder = cluster_ip_holder(state, self.namespace, self.name)?;
-        let own = *holder
+        let current_vip = *holder
             .endpoint
             .named_vips
             .get(self.name)?
@@ -104,7 +104,7 @@ impl ClusterIp<'_> {
             }
             Some(Owner::Task(_) | Owner::Gateway(_)) => return None,
         };
-        Some(released.into_iter().chain([self.swap(holder, own)]).collect())
+        Some(released.into_iter().chain([self.swap(holder, current_vip)]).collect())
     }
 
     /// Exchanges the address with `other` among the virtual IPs of a service.

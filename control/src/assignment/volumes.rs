@@ -80,13 +80,13 @@ pub(super) fn assigned_volumes(
         .tasks_on(node)
         .filter(|task| task.is_live())
         .flat_map(|task| volume_use::task_uses(state, task));
-    let known: BTreeSet<String> =
+    let volume_names: BTreeSet<String> =
         state.copies_on(node).map(|copy| copy.name).chain(of_tasks.map(|it| it.name)).collect();
     let is_target =
         |volume: &Volume| volume.transfer.as_ref().is_some_and(|transfer| transfer.target == node);
     let concerns = |volume: &&Arc<Volume>| {
         volume.kind.is_managed()
-            && (volume.home == Some(node) || is_target(volume) || known.contains(&volume.name))
+            && (volume.home == Some(node) || is_target(volume) || volume_names.contains(&volume.name))
     };
     let assigned = |volume: &Arc<Volume>| {
         let is_settled = volume.origin == VolumeOrigin::Stored;
@@ -96,7 +96,7 @@ pub(super) fn assigned_volumes(
             (VolumeScope::Single, _) => VolumeRole::Unknown,
             _ => VolumeRole::Independent,
         };
-        let here = || volume.stale.iter().filter(|copy| copy.node == node);
+        let local_stale_copies = || volume.stale.iter().filter(|copy| copy.node == node);
         let transfer = volume.transfer.as_ref().filter(|_| role == VolumeRole::Home || is_target(volume));
         let transfer = transfer.and_then(|transfer| {
             let peer = state.node(if is_target(volume) { volume.home? } else { transfer.target })?;
@@ -105,7 +105,7 @@ pub(super) fn assigned_volumes(
                 peer: peer.id,
                 peer_addr: peer.addr.clone(),
                 is_finalizing: transfer.finalizing,
-                base_generation: here()
+                base_generation: local_stale_copies()
                     .filter(|copy| copy.expires_at.is_some())
                     .map(|copy| copy.generation)
                     .max()
@@ -114,7 +114,7 @@ pub(super) fn assigned_volumes(
             })
         });
         let Volume { name, generation, origin, source_generation, aborted, .. } = Volume::clone(volume);
-        let discard = here().filter(|copy| copy.discard).map(|copy| copy.generation).collect();
+        let discard = local_stale_copies().filter(|copy| copy.discard).map(|copy| copy.generation).collect();
         (
             name.clone(),
             AssignedVolume {

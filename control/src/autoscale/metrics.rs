@@ -45,9 +45,9 @@ pub(super) fn for_cpu(
         };
     };
     let mut reason = format!("CPU at {average}% (target {percent}%)");
-    for (count, what) in [(warming, "warming up"), (missing, "without samples")] {
+    for (count, label) in [(warming, "warming up"), (missing, "without samples")] {
         if count > 0 {
-            reason += &format!(", {count} {what}");
+            reason += &format!(", {count} {label}");
         }
     }
     let target = u128::from(percent) * UNIT;
@@ -67,12 +67,12 @@ pub(super) fn for_requests(
     let total: u128 = gateways.current.iter().map(|(_, load)| rate(load)).sum();
     // The extra tasks of a rollout add no capacity.
     let tenths = total * 10 / UNIT / ready.min(autoscale.replicas as usize).max(1) as u128;
-    let (each, rps) = (tenths as f64 / 10.0, autoscale.policy.rps);
+    let (per_replica, rps) = (tenths as f64 / 10.0, autoscale.policy.rps);
     let at_most = is_complete(gateways).then_some(total);
     let gap = if at_most.is_some() { "" } else { ", but not every gateway reports" };
     Recommendation {
         replicas: replicas_for(autoscale.replicas, total, at_most, u128::from(rps) * UNIT),
-        reason: format!("request rate at {each}/s per task (target {rps}/s){gap}"),
+        reason: format!("request rate at {per_replica}/s per task (target {rps}/s){gap}"),
     }
 }
 
@@ -83,8 +83,9 @@ pub(super) fn is_complete(gateways: &GatewayReports<'_, RequestLoad>) -> bool {
 
 /// The percentage of requests that fail.
 pub(super) fn error_percent(gateways: &GatewayReports<'_, RequestLoad>) -> Option<u32> {
-    let sum =
-        |of: fn(&RequestLoad) -> u64| gateways.current.iter().map(|(_, it)| u128::from(of(it))).sum::<u128>();
+    let sum = |counter: fn(&RequestLoad) -> u64| {
+        gateways.current.iter().map(|(_, it)| u128::from(counter(it))).sum::<u128>()
+    };
     let started = sum(|it| it.started);
     (started >= ERROR_SAMPLE_MIN).then(|| (sum(|it| it.errors) * 100 / started).min(100) as u32)
 }

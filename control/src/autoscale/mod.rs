@@ -45,13 +45,13 @@ impl Autoscaler {
         self.trackers.retain(|id, _| {
             state.service(*id).and_then(|it| it.autoscale.as_ref()).is_some_and(|it| !it.is_suspended)
         });
-        let (mut changes, mut grown) = (Vec::new(), None);
+        let (mut changes, mut projection) = (Vec::new(), None);
         for service in state.services() {
             let Some(autoscale) = service.autoscale.as_deref().filter(|it| !it.is_suspended) else {
                 continue;
             };
             let tracker = self.trackers.entry(service.id).or_default();
-            let mut wanted = tracker.decide(&Inputs {
+            let mut recommendation = tracker.decide(&Inputs {
                 state,
                 service,
                 autoscale,
@@ -62,17 +62,17 @@ impl Autoscaler {
             });
             // The first task is always requested. If the quota is full, it waits and `status` reports that.
             let granted = autoscale.replicas.max(1);
-            if wanted.replicas > granted
+            if recommendation.replicas > granted
                 && state.namespace(namespace_of(&service.spec.name)).is_some_and(|it| !it.quota.is_empty())
             {
-                let grown = grown
+                let projection = projection
                     .get_or_insert_with(|| Transaction::new(state.clone(), state.applied_index() + 1, now));
-                limit_to_quota(grown, service, granted, &mut wanted);
+                limit_to_quota(projection, service, granted, &mut recommendation);
             }
-            if wanted.replicas != autoscale.replicas {
-                changes.push(scale(service, wanted.clone()));
+            if recommendation.replicas != autoscale.replicas {
+                changes.push(scale(service, recommendation.clone()));
             }
-            tracker.reason = wanted.reason;
+            tracker.reason = recommendation.reason;
         }
         changes
     }
@@ -109,17 +109,23 @@ fn scale(service: &Service, Recommendation { replicas, reason }: Recommendation)
     }
 }
 
-/// Lowers `wanted` to the highest count that admission would accept, and adds it to the growth of this evaluation.
-fn limit_to_quota(grown: &mut Transaction, service: &Service, granted: u32, wanted: &mut Recommendation) {
+/// Lowers `recommendation` to the highest count that admission would accept, and adds it to the growth of this evaluation.
+fn limit_to_quota(
+    projection: &mut Transaction,
+    service: &Service,
+    granted: u32,
+    recommendation: &mut Recommendation,
+) {
     let change = |replicas| scale(service, Recommendation { replicas, reason: String::new() });
-    let fits = |replicas: &u32| namespaces::check(&grown.state, &[change(*replicas)]).is_ok();
-    let counts = Vec::from_iter(granted + 1..=wanted.replicas);
+    let fits_quota = |replicas: &u32| namespaces::check(&projection.state, &[change(*replicas)]).is_ok();
+    let counts = Vec::from_iter(granted + 1..=recommendation.replicas);
     // A full quota is the case that recurs, so it costs only one check.
-    let allowed = granted + if fits(&(granted + 1)) { counts.partition_point(fits) as u32 } else { 0 };
-    if allowed < wanted.replicas {
-        wanted.replicas = allowed;
-        wanted.reason += &format!("; the namespace's quota allows only {allowed}");
+    let allowed =
+        granted + if fits_quota(&(granted + 1)) { counts.partition_point(fits_quota) as u32 } else { 0 };
+    if allowed < recommendation.replicas {
+        recommendation.replicas = allowed;
+        recommendation.reason += &format!("; the namespace's quota allows only {allowed}");
     }
     // This cannot be stale: each service is visited once.
-    let _ = grown.apply(&change(allowed));
+    let _ = projection.apply(&change(allowed));
 }

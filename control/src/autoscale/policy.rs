@@ -33,7 +33,7 @@ pub fn check_policy(policy: &AutoscalePolicy) -> Result<(), String> {
         return Err(format!("too many schedules: {} (maximum {SCHEDULES_MAX})", policy.schedules.len()));
     }
     for text in &policy.schedules {
-        let invalid = |why| format!("invalid schedule `{}`: {why}", sanitize_for_display(text));
+        let invalid = |reason| format!("invalid schedule `{}`: {reason}", sanitize_for_display(text));
         if !(1..=max).contains(&parse_schedule(text).map_err(invalid)?.1) {
             return Err(invalid(format!("min must be between 1 and the maximum of {max}")));
         }
@@ -99,7 +99,7 @@ pub(crate) fn route_conflict(state: &State, policy: &AutoscalePolicy, spec: &Ser
         })
     };
     let has_route = || !spec.task.is_on_host() && (!spec.endpoint.http.is_empty() || has_labels());
-    let why = if policy.min == 0 && !has_route() {
+    let reason = if policy.min == 0 && !has_route() {
         "a minimum of 0 requires an HTTP route, because only requests wake a service; add a route, or raise the minimum"
     } else if policy.min == 0 && !spec.endpoint.ports.is_empty() {
         "a minimum of 0 excludes published ports, because they cannot wake a service; remove them, or raise the minimum"
@@ -108,7 +108,7 @@ pub(crate) fn route_conflict(state: &State, policy: &AutoscalePolicy, spec: &Ser
     } else {
         return None;
     };
-    Some(why.into())
+    Some(reason.into())
 }
 
 /// Why autoscaling is suspended, and how to resume it.

@@ -75,7 +75,7 @@ impl Tracker {
             return Recommendation { replicas: current.max(1), reason };
         }
         self.evaluated_at = now;
-        let wanted = if current == 0 { while_idle(inputs) } else { self.follow_load(inputs) };
+        let desired = if current == 0 { while_idle(inputs) } else { self.follow_load(inputs) };
         let manual = autoscale.decisions.last().filter(|it| it.author.is_some());
         if let Some(until) =
             manual.map(|it| it.at.after(autoscale.policy.scale_down_delay)).filter(|it| *it > now)
@@ -83,7 +83,7 @@ impl Tracker {
             let reason = format!("the manual count stays for another {} s", until.since(now).as_secs());
             return Recommendation { replicas: current, reason };
         }
-        inputs.scheduled().filter(|it| it.replicas > wanted.replicas).unwrap_or(wanted)
+        inputs.scheduled().filter(|it| it.replicas > desired.replicas).unwrap_or(desired)
     }
 
     fn follow_load(&mut self, inputs: &Inputs<'_>) -> Recommendation {
@@ -98,10 +98,10 @@ impl Tracker {
         let requests = (policy.rps != 0).then(|| metrics::for_requests(autoscale, ready, inputs.gateways()));
         let largest = cpu.into_iter().chain(requests).max_by_key(|it| it.replicas);
         let (needed, mut reason) = largest.map_or((current, String::new()), |it| (it.replicas, it.reason));
-        let wanted = needed.max(policy.min).max(1).min(policy.max);
+        let desired = needed.max(policy.min).max(1).min(policy.max);
         let is_rolling_out = service.held || !service.is_settled() || service.traffic_split().is_some();
         let peak = self.record(
-            if is_rolling_out { wanted.max(current) } else { wanted },
+            if is_rolling_out { desired.max(current) } else { desired },
             policy.scale_down_delay,
             now,
         );
@@ -113,23 +113,23 @@ impl Tracker {
                 reason: format!("no requests for {}", format_seconds(policy.idle_timeout)),
             };
         }
-        let (replicas, limit) = if wanted < current && is_rolling_out {
+        let (replicas, limit) = if desired < current && is_rolling_out {
             (current, "scaling down waits for the rollout")
-        } else if wanted < current {
+        } else if desired < current {
             (peak.min(current), "the scale-down delay applies")
-        } else if wanted == current {
+        } else if desired == current {
             (current, "")
         } else if tasks.iter().any(|it| it.node.is_none() && it.status.pending_reason.is_some()) {
             (current, "growth waits for pending tasks")
         } else if self.growth_raises_errors(inputs, ready) {
             (current, "growth is paused, because each step has raised the error rate")
         } else {
-            (wanted.min(growth_limit(autoscale, now)), "the growth rate is limited")
+            (desired.min(growth_limit(autoscale, now)), "the growth rate is limited")
         };
-        if replicas != wanted {
-            reason += &format!("; {wanted} needed, but {limit}");
-        } else if needed > wanted {
-            reason += &format!("; {needed} needed, but the maximum is {wanted}");
+        if replicas != desired {
+            reason += &format!("; {desired} needed, but {limit}");
+        } else if needed > desired {
+            reason += &format!("; {needed} needed, but the maximum is {desired}");
         }
         if policy.min == 0 && replicas == current {
             reason += &describe_activity(inputs.gateways()).unwrap_or_default();

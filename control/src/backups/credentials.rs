@@ -39,8 +39,9 @@ impl Credentials {
         let mut variables = BTreeMap::new();
         for (index, line) in text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate() {
             if !line.is_empty() && !line.starts_with('#') {
-                let (name, value) = parse_line(line)
-                    .map_err(|why| ParseError(format!("line {} of the credentials {why}", index + 1)))?;
+                let (name, value) = parse_line(line).map_err(|reason| {
+                    ParseError(format!("line {} of the credentials {reason}", index + 1))
+                })?;
                 variables.insert(name, value);
             }
         }

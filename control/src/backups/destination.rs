@@ -56,8 +56,9 @@ impl FromStr for Destination {
             Some(("s3", rest)) => parse_s3(rest).map(Self::S3),
             _ => Err("expected node:NAME, s3://BUCKET/PREFIX or s3:https://HOST/BUCKET/PREFIX"),
         };
-        parsed
-            .map_err(|why| ParseError(format!("invalid destination `{}`: {why}", sanitize_for_display(text))))
+        parsed.map_err(|reason| {
+            ParseError(format!("invalid destination `{}`: {reason}", sanitize_for_display(text)))
+        })
     }
 }
 
@@ -95,14 +96,14 @@ pub fn destination_node(state: &State, name: &str) -> Result<Arc<Node>, Rejectio
 
 /// The ways in which a valid policy protects less than its author may expect.
 pub fn warnings(state: &State, volume: &str, spec: &BackupSpec) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut warnings = Vec::new();
     for text in &spec.destinations {
         let Ok(Destination::Node(name)) = text.parse() else { continue };
         let Ok(node) = destination_node(state, &name) else { continue };
         if let Err(warning) = check_leaves_node(state, volume, &node) {
-            found.push(warning);
+            warnings.push(warning);
         } else if !volume.is_empty() && !spec.credentials.is_empty() {
-            found.push(format!(
+            warnings.push(format!(
                 "backups of volume {volume} to {text} have no password, like the volume itself"
             ));
         }
@@ -112,12 +113,12 @@ pub fn warnings(state: &State, volume: &str, spec: &BackupSpec) -> Vec<String> {
     if spec.consistency == Consistency::Freeze
         && let Some(job) = writers.find_map(|(unit, _)| unit.service.run_of.as_ref())
     {
-        found.push(format!(
+        warnings.push(format!(
             "cron job {job} writes to volume {volume}, so a manual backup, or one during a long run, may contain \
              the files of an unfinished run; consistency `stop` always waits for runs"
         ));
     }
-    found
+    warnings
 }
 
 /// Checks that a backup on `destination` would outlive what it protects.

@@ -10,34 +10,34 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The number of snapshots that an error lists.
 const LISTED_MAX: usize = 50;
 
-/// The snapshot of a cluster whose ID starts with `wanted`, or the latest if that is empty or `latest`.
+/// The snapshot of a cluster whose ID starts with `requested`, or the latest if that is empty or `latest`.
 ///
 /// # Errors
 /// A message that lists the candidates, unless there is exactly one.
 pub fn choose_cluster_snapshot<'a>(
     snapshots: &'a [SnapshotInfo],
-    wanted: &str,
+    requested: &str,
 ) -> Result<&'a SnapshotInfo, String> {
-    let mut all: Vec<&SnapshotInfo> = snapshots.iter().collect();
-    all.sort_by_key(|snapshot| snapshot.time);
-    let (candidates, ambiguity): (Vec<_>, _) = if matches!(wanted, "" | "latest") {
-        let latest: BTreeMap<_, _> = all.iter().map(|snapshot| (&snapshot.cluster, *snapshot)).collect();
+    let mut sorted: Vec<&SnapshotInfo> = snapshots.iter().collect();
+    sorted.sort_by_key(|snapshot| snapshot.time);
+    let (candidates, ambiguity): (Vec<_>, _) = if matches!(requested, "" | "latest") {
+        let latest: BTreeMap<_, _> = sorted.iter().map(|snapshot| (&snapshot.cluster, *snapshot)).collect();
         (latest.into_values().collect(), "it has backups of several clusters")
     } else {
         (
-            all.iter().copied().filter(|it| it.id.starts_with(wanted)).collect(),
+            sorted.iter().copied().filter(|it| it.id.starts_with(requested)).collect(),
             "several snapshots match that ID",
         )
     };
     let (reason, listed) = match candidates[..] {
         [only] => return Ok(only),
-        [] if all.is_empty() => {
+        [] if sorted.is_empty() => {
             return Err(
                 "it has no cluster backup: pass the destination as it was given to `rswarm backup set`"
                     .into(),
             );
         }
-        [] => ("no snapshot has that ID", all),
+        [] => ("no snapshot has that ID", sorted),
         _ => (ambiguity, candidates),
     };
     let lines = listed.iter().rev().take(LISTED_MAX).map(|snapshot| {

@@ -104,9 +104,9 @@ fn suspect(policy: &mut BackupPolicy, destination: &str, now: WallTime) {
 
 /// `None` unless the policy has this destination.
 fn entry<'a>(policy: &'a mut BackupPolicy, destination: &str) -> Option<&'a mut BackupRepository> {
-    let wanted = destination.parse::<Destination>().ok()?;
+    let target = destination.parse::<Destination>().ok()?;
     let name =
-        policy.spec.destinations.iter().find(|it| it.parse::<Destination>().is_ok_and(|it| it == wanted))?;
+        policy.spec.destinations.iter().find(|it| it.parse::<Destination>().is_ok_and(|it| it == target))?;
     if policy.repository(name).is_none() {
         policy.repositories.push(BackupRepository { destination: name.clone(), ..Default::default() });
     }

@@ -40,7 +40,7 @@ pub fn check_target(state: &State, name: &str, replace: bool) -> Result<(), Reje
     let has_options = |mount: &Mount| matches!(mount, Mount::Volume { source, spec, .. } if source == name && !spec.options.is_empty());
     let is_mounted = index.copies(name).iter().any(|(_, copy)| copy.has_options)
         || state.services().any(|service| service.spec.task.mounts().any(has_options));
-    let why = if is_mounted {
+    let reason = if is_mounted {
         "is on a device or a server\nhelp: restore it into a new volume with --as".to_owned()
     } else if index.users(name).any(|(_, used)| used.per_node) {
         "has a copy on each node\nhelp: restore it into a new volume with --as".to_owned()
@@ -55,7 +55,7 @@ pub fn check_target(state: &State, name: &str, replace: bool) -> Result<(), Reje
     } else {
         return Ok(());
     };
-    Err(Rejection::FailedPrecondition(format!("volume {name} {why}")))
+    Err(Rejection::FailedPrecondition(format!("volume {name} {reason}")))
 }
 
 /// Where to look for the snapshots of a volume, or of the cluster. A restored cluster lacks the policies that were
@@ -70,8 +70,9 @@ pub fn search_destinations(state: &State, volume: &str) -> Vec<String> {
 
 /// The destinations of all policies.
 pub fn known_destinations(state: &State) -> Vec<String> {
-    let all: BTreeSet<_> = state.backup_policies().flat_map(|policy| &policy.spec.destinations).collect();
-    all.into_iter().cloned().collect()
+    let destinations: BTreeSet<_> =
+        state.backup_policies().flat_map(|policy| &policy.spec.destinations).collect();
+    destinations.into_iter().cloned().collect()
 }
 
 /// Divides the volumes without a usable current copy into placement groups. Also returns the other volumes.
@@ -109,22 +110,22 @@ pub fn choose_node(state: &State, names: &[String], to: &str) -> Result<(Arc<Nod
     let index = VolumeIndex::new(state);
     let name = names.first().map_or("", String::as_str);
     let (units, group) = index.placement_group(state, name);
-    let others =
+    let other_volumes =
         || group.iter().filter(|other| !names.contains(other)).filter_map(|other| state.volume(other));
     let anchor =
-        others().find_map(|other| Some((other, state.node(other.home?).filter(|home| is_up(home))?)));
+        other_volumes().find_map(|other| Some((other, state.node(other.home?).filter(|home| is_up(home))?)));
     let is_allowed = |node: &Node| units.iter().all(|unit| unit.allows_node(node));
     let rank = |node: &&Arc<Node>| {
         let volume = state.volume(name);
         let home = volume.and_then(|volume| state.node(volume.home?));
-        let former = home.map(|home| &home.hostname).or(volume.map(|volume| &volume.former_home));
+        let previous_hostname = home.map(|home| &home.hostname).or(volume.map(|volume| &volume.former_home));
         let destination = format!("node:{}", node.hostname);
         (
             !is_allowed(node),
             rejection_reason(state, &units, node).is_some(),
             !node.accepts_tasks(),
             home.is_none_or(|home| home.id != node.id),
-            former != Some(&node.hostname),
+            previous_hostname != Some(&node.hostname),
             // A volume that shares a disk with its backups is unprotected.
             state.backup_policy(name).is_some_and(|policy| policy.spec.destinations.contains(&destination)),
             state.tasks_on(node.id).filter(|task| task.is_live()).count(),
@@ -158,7 +159,7 @@ pub fn choose_node(state: &State, names: &[String], to: &str) -> Result<(Arc<Nod
     if warnings.is_empty() {
         warnings.extend(rejection_reason(state, &units, &node));
     }
-    warnings.extend(others().filter(|other| is_lost(state, &index, other)).map(|other| {
+    warnings.extend(other_volumes().filter(|other| is_lost(state, &index, other)).map(|other| {
         format!("the services of volume {name} also use {}, which has not been restored", other.describe())
     }));
     Ok((node, warnings))
@@ -180,9 +181,9 @@ pub(super) fn capable_nodes(state: &State) -> impl Iterator<Item = &Arc<Node>> {
 
 /// The node that `text` names, which must be able to download a snapshot. A lost node may have the same hostname.
 pub(super) fn find_target(state: &State, text: &str) -> Result<Arc<Node>, Rejection> {
-    let named: Vec<_> =
+    let matching_nodes: Vec<_> =
         state.nodes().filter(|node| node.hostname == text && node.status == NodeStatus::Ready).collect();
-    let node = if let [only] = named[..] { only.clone() } else { find_node(state, text)? };
+    let node = if let [only] = matching_nodes[..] { only.clone() } else { find_node(state, text)? };
     match incapability(&node) {
         Some(why) => Err(Rejection::FailedPrecondition(format!("node {} {why}", node.hostname))),
         None => Ok(node),

@@ -130,16 +130,16 @@ pub fn renew_lease(state: &State, name: &str) -> Option<Change> {
 /// The scratch volumes that have a record or a copy.
 pub fn scratch_volumes(state: &State) -> BTreeSet<String> {
     let prefixes = state.namespaces().map(|namespace| qualify(&namespace.name, VERIFICATION_PREFIX));
-    let mut found = BTreeSet::new();
+    let mut volumes = BTreeSet::new();
     for prefix in prefixes.chain([VERIFICATION_PREFIX.to_owned()]) {
         let reported = state.volume_reports().flat_map(|report| {
             let from = report.copies.partition_point(|copy| copy.name < prefix);
             report.copies[from..].iter().map(|copy| &copy.name).take_while(|name| name.starts_with(&prefix))
         });
         let recorded = state.volumes_with_prefix(&prefix).map(|volume| &volume.name);
-        found.extend(reported.chain(recorded).filter(|name| scratch_owner(name).is_some()).cloned());
+        volumes.extend(reported.chain(recorded).filter(|name| scratch_owner(name).is_some()).cloned());
     }
-    found
+    volumes
 }
 
 /// Removes the objects of verifications that have finished or were interrupted.
@@ -193,13 +193,13 @@ fn choose_node(
     volume: &str,
     writer: &Service,
     spec: &ServiceSpec,
-    named: &str,
+    requested_node: &str,
 ) -> Result<Arc<Node>, Rejection> {
     let mut spec = spec.clone();
     let mut nodes: Vec<Arc<Node>> = capable_nodes(state).cloned().collect();
-    if !named.is_empty() {
+    if !requested_node.is_empty() {
         Arc::make_mut(&mut spec.task).placement.constraints.clear();
-        nodes = vec![find_target(state, named)?];
+        nodes = vec![find_target(state, requested_node)?];
     }
     let home = state.volume(volume).and_then(|volume| volume.home);
     nodes.sort_by_key(|node| Some(node.id) != home);

@@ -127,7 +127,7 @@ impl std::fmt::Display for Share {
 
 /// The most significant way in which the canary exceeds a limit: its p-value and its description.
 fn worst_excess(Comparison { stable, canary }: &Comparison) -> Option<(f64, String)> {
-    let check = |canary: Share, stable: Share, limit: f64, what: &str| {
+    let check = |canary: Share, stable: Share, limit: f64, description: &str| {
         (canary.rate() > limit.max(2.0 * stable.rate())).then(|| {
             let p = match stable.total {
                 0 => binomial_tail(canary.count, canary.total, limit),
@@ -140,13 +140,18 @@ fn worst_excess(Comparison { stable, canary }: &Comparison) -> Option<(f64, Stri
             };
             let (count, total) = (canary.count, canary.total);
             let baseline = format!("{} of {} stable requests ({stable})", stable.count, stable.total);
-            (p, format!("{count} of {total} canary requests ({canary}) {what}, compared with {baseline}"))
+            (
+                p,
+                format!(
+                    "{count} of {total} canary requests ({canary}) {description}, compared with {baseline}"
+                ),
+            )
         })
     };
     let failing = check(errors(canary), errors(stable), ERROR_RATE_MAX, "failed");
     let lagging = threshold_bucket(stable).and_then(|bucket| {
-        let what = format!("took longer than {} ms", LATENCY_BOUNDS_MS[bucket]);
-        check(slow(canary, bucket), slow(stable, bucket), SLOW_RATE_MAX, &what)
+        let description = format!("took longer than {} ms", LATENCY_BOUNDS_MS[bucket]);
+        check(slow(canary, bucket), slow(stable, bucket), SLOW_RATE_MAX, &description)
     });
     failing.into_iter().chain(lagging).min_by(|one, other| one.0.total_cmp(&other.0))
 }
@@ -187,8 +192,8 @@ fn binomial_tail(successes: u64, trials: u64, probability: f64) -> f64 {
     const TERMS_MAX: usize = 200;
     let term = |hits: u64| {
         let misses = trials - hits;
-        let ways = ln_factorial(trials) - ln_factorial(hits) - ln_factorial(misses);
-        (ways + hits as f64 * probability.ln() + misses as f64 * (-probability).ln_1p()).exp()
+        let ln_combinations = ln_factorial(trials) - ln_factorial(hits) - ln_factorial(misses);
+        (ln_combinations + hits as f64 * probability.ln() + misses as f64 * (-probability).ln_1p()).exp()
     };
     (successes..=trials).take(TERMS_MAX).map(term).sum()
 }
@@ -206,13 +211,18 @@ fn sum(counts: &[u64]) -> u64 {
     counts.iter().fold(0, |sum, count| sum.saturating_add(*count))
 }
 
-fn add(sum: &mut Comparison, more: &Comparison) {
-    for (sum, more) in [(&mut sum.stable, &more.stable), (&mut sum.canary, &more.canary)] {
-        let buckets =
-            sum.responses.iter_mut().zip(more.responses).chain(sum.aborts.iter_mut().zip(more.aborts));
-        let errors =
-            [(&mut sum.server_errors, more.server_errors), (&mut sum.failed_attempts, more.failed_attempts)];
-        buckets.chain(errors).for_each(|(sum, more)| *sum = sum.saturating_add(more));
+fn add(sum: &mut Comparison, increment: &Comparison) {
+    for (sum, increment) in [(&mut sum.stable, &increment.stable), (&mut sum.canary, &increment.canary)] {
+        let buckets = sum
+            .responses
+            .iter_mut()
+            .zip(increment.responses)
+            .chain(sum.aborts.iter_mut().zip(increment.aborts));
+        let errors = [
+            (&mut sum.server_errors, increment.server_errors),
+            (&mut sum.failed_attempts, increment.failed_attempts),
+        ];
+        buckets.chain(errors).for_each(|(sum, increment)| *sum = sum.saturating_add(increment));
     }
 }
 

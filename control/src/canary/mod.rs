@@ -31,8 +31,8 @@ pub fn describe(
     now: Timestamp,
 ) -> Vec<(&'static str, String)> {
     let (Some(canary), Some(stable)) = (service.active_canary(), service.stable()) else { return Vec::new() };
-    let (ready, wanted) = ready_count(state, service, canary);
-    let mut summary = format!("{ready} of {wanted} tasks ready, beside stable revision {}", stable.revision);
+    let (ready, desired) = ready_count(state, service, canary);
+    let mut summary = format!("{ready} of {desired} tasks ready, beside stable revision {}", stable.revision);
     if let Some(due) = canary.due_at().filter(|due| *due > now) {
         summary += &format!("; {} left", format_seconds(Duration::from_secs(due.since(now).as_secs() + 1)));
     }
@@ -71,12 +71,12 @@ fn decide(state: &State, reports: &LoadReports, service: &Service, now: Timestam
     let with_numbers = |reason: String| {
         evidence.iter().flat_map(Evidence::describe).fold(reason, |text, line| format!("{text}; {line}"))
     };
-    let (ready, wanted) = ready_count(state, service, canary);
+    let (ready, desired) = ready_count(state, service, canary);
     let reason = match evidence.as_ref().map(Evidence::verdict) {
         Some(Verdict::Failed(reason)) => return rollback(service, &with_numbers(reason), None),
         _ if now < canary.due_at()? => return None,
         Some(Verdict::Inconclusive(reason)) => reason,
-        _ if ready < wanted || ready == 0 => format!("{ready} of its {wanted} tasks are ready"),
+        _ if ready < desired || ready == 0 => format!("{ready} of its {desired} tasks are ready"),
         Some(Verdict::Passed) | None => return promotion(service, now),
     };
     let is_missing = evidence.as_ref().is_some_and(|it| !it.missing.is_empty());

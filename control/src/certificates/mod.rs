@@ -63,11 +63,11 @@ pub struct DueWork {
 /// The work that is due now. `covered` lists the names in user-provided certificates, such as `a.test` and `*.a.test`.
 /// `lag` is how far cluster time is behind the wall clock, which determines when certificates expire.
 pub fn due_work(state: &State, covered: &BTreeSet<String>, now: Timestamp, lag: Duration) -> DueWork {
-    let wanted = tls_hosts(state, covered);
+    let desired_hosts = tls_hosts(state, covered);
     let next_order_at = next_order_at(state);
     let mut due = DueWork::default();
     let mut ready = Vec::new();
-    for host in &wanted {
+    for host in &desired_hosts {
         let record: Option<&HostCertificate> = state.certificate(host).map(AsRef::as_ref);
         let next_order_at = if issuer_for_host(state, host) == Some(Issuer::Internal) {
             Timestamp::default()
@@ -87,7 +87,7 @@ pub fn due_work(state: &State, covered: &BTreeSet<String>, now: Timestamp, lag: 
     }
     ready.sort();
     due.hosts_to_order = ready.into_iter().map(|(.., host)| host.clone()).collect();
-    for record in state.certificates().filter(|record| !wanted.contains(&record.host)) {
+    for record in state.certificates().filter(|record| !desired_hosts.contains(&record.host)) {
         let at = removable_at(record);
         if at <= now {
             due.hosts_to_delete.push(record.host.clone());
@@ -114,8 +114,9 @@ fn tls_hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
         let domain = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
         covered.contains(host) || domain.is_some_and(|domain| covered.contains(&domain))
     };
-    let all = http::routed_services(state);
-    let routes = all.iter().flat_map(|routed| &routed.routes).filter(|route| is_published_with_tls(route));
+    let services = http::routed_services(state);
+    let routes =
+        services.iter().flat_map(|routed| &routed.routes).filter(|route| is_published_with_tls(route));
     let hosts = routes.flat_map(|route| {
         let name = certificate_name(route);
         // `tls.domains` requests wildcards, and lists the hosts for a rule that has only a pattern.
@@ -142,14 +143,14 @@ fn tls_hosts(state: &State, covered: &BTreeSet<String>) -> BTreeSet<String> {
             && issuer_for_host(state, domain).is_some()
     };
     hosts.extend(domains.into_iter().filter(is_kept));
-    let enough: BTreeSet<String> = hosts
+    let covering_wildcards: BTreeSet<String> = hosts
         .iter()
         .filter(|host| host.starts_with(WILDCARD_PREFIX) && covers_all_hosts(state, host))
         .cloned()
         .collect();
     hosts.retain(|host| {
         let domain = host.split_once('.').map(|(_, domain)| format!("{WILDCARD_PREFIX}{domain}"));
-        host.starts_with(WILDCARD_PREFIX) || domain.is_none_or(|domain| !enough.contains(&domain))
+        host.starts_with(WILDCARD_PREFIX) || domain.is_none_or(|domain| !covering_wildcards.contains(&domain))
     });
     hosts
 }
@@ -190,14 +191,15 @@ fn is_current(state: &State, record: &HostCertificate) -> bool {
 pub fn blocking_rate_limit(state: &State, host: &str, now: Timestamp) -> Option<String> {
     let failures = state.certificates().filter_map(|record| record.failure.as_ref());
     let closing = failures.filter(|it| it.for_all && it.retry_at > now).max_by_key(|it| it.retry_at);
-    let own = state.certificate(host).map(|record| next_allowed_at(&record.ordered, HOST_ORDERS_MAX, DAY));
+    let host_allowed_at =
+        state.certificate(host).map(|record| next_allowed_at(&record.ordered, HOST_ORDERS_MAX, DAY));
     match closing {
         _ if issuer_for_host(state, host) == Some(Issuer::Internal) => None,
         Some(failure) => Some(format!("the CA has paused all orders: {}", failure.message)),
         None if next_order_at(state) > now => {
             Some(format!("the cluster has placed {ORDERS_MAX} orders in 3 hours"))
         }
-        None if own.is_some_and(|at| at > now) => {
+        None if host_allowed_at.is_some_and(|at| at > now) => {
             Some(format!("it was ordered {HOST_ORDERS_MAX} times in a day"))
         }
         None => None,
@@ -278,7 +280,11 @@ pub fn challenge_method(state: &State, host: &str) -> Option<ChallengeMethod> {
         return by_dns;
     }
     let has_port = |service: &Service, port: u16| {
-        service.endpoint.ports.iter().any(|of| of.published == port && of.protocol == Protocol::Tcp)
+        service
+            .endpoint
+            .ports
+            .iter()
+            .any(|mapping| mapping.published == port && mapping.protocol == Protocol::Tcp)
     };
     let is_taken = |port| state.services().any(|service| has_port(service, port));
     let by_http = (!is_taken(80)).then_some(ChallengeMethod::Http);
@@ -288,8 +294,8 @@ pub fn challenge_method(state: &State, host: &str) -> Option<ChallengeMethod> {
         Some(failure) => failure.count as usize,
         // `rswarm http renew` clears the failure, so count the unsuccessful orders instead.
         None if record.is_requested => {
-            let orders = record.ordered.iter().filter(|at| **at > record.issued_at).count();
-            orders.saturating_sub(usize::from(record.order.is_some()))
+            let order_count = record.ordered.iter().filter(|at| **at > record.issued_at).count();
+            order_count.saturating_sub(usize::from(record.order.is_some()))
         }
         None => 0,
     };

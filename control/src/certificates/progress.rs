@@ -160,14 +160,14 @@ impl OrderFailure {
 /// there is one. Otherwise renews after two thirds of the lifetime, or half for a short-lived certificate. A hash of
 /// the host picks the time within the window, so that a cluster's certificates are not all renewed at once.
 pub fn renewal_time(host: &str, valid: &Range<u64>, advised: Option<&Range<u64>>) -> Timestamp {
-    let life = valid.end.saturating_sub(valid.start);
+    let lifetime = valid.end.saturating_sub(valid.start);
     let share = host.bytes().fold(7, |sum, byte| (sum * 31 + u64::from(byte)) % 1000);
     let at = match advised.filter(|advised| advised.start <= advised.end) {
         Some(advised) => advised.start + (advised.end - advised.start) / 1000 * share,
-        None if life < SHORT_LIFETIME.as_secs() => valid.start + life / 2,
-        None => valid.start + life / 3 * 2,
+        None if lifetime < SHORT_LIFETIME.as_secs() => valid.start + lifetime / 2,
+        None => valid.start + lifetime / 3 * 2,
     };
     // Leave time for failed attempts, even if the CA suggests a later renewal.
-    let last = valid.end.saturating_sub((life / 10).min(3 * DAY.as_secs()));
+    let last = valid.end.saturating_sub((lifetime / 10).min(3 * DAY.as_secs()));
     Timestamp(at.min(last).saturating_mul(1000))
 }

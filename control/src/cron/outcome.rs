@@ -34,9 +34,9 @@ pub(super) fn outcome(state: &State, service: &Service, now: Timestamp) -> Optio
         .collect();
     let is_working = |task: &Arc<Task>| task.is_live() && task.is_wanted() && !state.is_lost(task);
     // A global job does not count the nodes that can no longer take part.
-    let ended = slots.len() - unfinished.len() + failed.len();
+    let finished_count = slots.len() - unfinished.len() + failed.len();
     if !slots.is_empty()
-        && ended >= total_task_count(state, service) as usize
+        && finished_count >= total_task_count(state, service) as usize
         && !attempts.clone().any(is_working)
     {
         let culprit = failed.first().copied().or_else(|| attempts.next());
@@ -69,9 +69,9 @@ pub(super) fn describe_omitted_nodes(state: &State, service: &Service) -> Option
 
 /// Whether a slot has exhausted its restart policy. Earlier attempts on lost nodes do not matter.
 fn has_failed(state: &State, service: &Service, tasks: &[Arc<Task>]) -> bool {
-    let known: Vec<_> =
+    let known_tasks: Vec<_> =
         tasks.iter().filter(|task| !task.is_live() || !state.is_lost(task)).cloned().collect();
-    tasks.last().is_some_and(|task| !task.is_live()) && will_not_restart(service, &known)
+    tasks.last().is_some_and(|task| !task.is_live()) && will_not_restart(service, &known_tasks)
 }
 
 fn describe_failure(state: &State, task: &Task) -> String {

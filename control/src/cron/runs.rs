@@ -67,8 +67,8 @@ pub(super) fn start_queued(builder: &mut PlanBuilder, job: &CronJob, now: WallTi
         if *starts_left == 0 || is_exclusive && job.history.iter().any(|run| is_busy(state, run)) {
             return;
         }
-        if let Err(why) = check_run(state, job, run) {
-            let result = (CronRunState::Failed, format!("cannot create its service: {why}"));
+        if let Err(reason) = check_run(state, job, run) {
+            let result = (CronRunState::Failed, format!("cannot create its service: {reason}"));
             job.end_run(state, run, result, now).into_iter().for_each(|change| builder.propose(change));
             continue;
         }
@@ -92,9 +92,9 @@ pub(super) fn prune(builder: &mut PlanBuilder, job: &CronJob, now: WallTime) {
     for run in job.history.iter().rev().filter(|run| !run.is_active()) {
         let Some(id) = run.service else { continue };
         let service = builder.state().service(id).cloned();
-        let left = if run.state == CronRunState::Succeeded { &mut successful } else { &mut failed };
-        if service.is_some() && *left > 0 {
-            *left -= 1;
+        let remaining = if run.state == CronRunState::Succeeded { &mut successful } else { &mut failed };
+        if service.is_some() && *remaining > 0 {
+            *remaining -= 1;
             continue;
         }
         let retained_until =

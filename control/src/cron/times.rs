@@ -91,6 +91,6 @@ fn describe_missed(job: &CronJob, count: u64, first: WallTime) -> String {
     }
 }
 
-fn before(time: WallTime, by: Duration) -> WallTime {
-    WallTime(time.0.saturating_sub(u64::try_from(by.as_millis()).unwrap_or(u64::MAX)))
+fn before(time: WallTime, offset: Duration) -> WallTime {
+    WallTime(time.0.saturating_sub(u64::try_from(offset.as_millis()).unwrap_or(u64::MAX)))
 }

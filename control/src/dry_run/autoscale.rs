@@ -6,25 +6,25 @@ use crate::model::{AutoscalePolicy, Service};
 use crate::state::State;
 
 pub(super) fn differences(before: &State, requested: &State) -> Vec<Difference> {
-    let mut all = Vec::new();
+    let mut differences = Vec::new();
     for service in requested.services() {
-        let both = [before.service(service.id), Some(service)].map(|it| it?.autoscale.as_deref());
-        if both[0] == both[1] {
+        let versions = [before.service(service.id), Some(service)].map(|it| it?.autoscale.as_deref());
+        if versions[0] == versions[1] {
             continue;
         }
         let of = format!("service {}", service.spec.name);
-        let [old, new] = both.map(|it| it.map(|it| &it.policy));
-        all.extend(
+        let [old, new] = versions.map(|it| it.map(|it| &it.policy));
+        differences.extend(
             diff_values(&of, old, new)
                 .into_iter()
                 .map(|it| Difference { path: format!("autoscale.{}", it.path), ..it }),
         );
-        let [before, after] = both.map(|it| it.map(|it| it.replicas.to_string()).unwrap_or_default());
+        let [before, after] = versions.map(|it| it.map(|it| it.replicas.to_string()).unwrap_or_default());
         if before != after {
-            all.push(Difference { of, path: "autoscale.replicas".into(), before, after });
+            differences.push(Difference { of, path: "autoscale.replicas".into(), before, after });
         }
     }
-    all
+    differences
 }
 
 /// Adds a service's count, and the values of its policy that are not defaults, to the entries of its spec.

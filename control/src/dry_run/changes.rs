@@ -179,14 +179,14 @@ fn to_value_change(difference: &Difference) -> ValueChange {
 /// The changes from one list of entries to another, in the order of the keys.
 fn compare(old: &[SettingEntry], new: &[SettingEntry]) -> Vec<ValueChange> {
     let existing: BTreeMap<_, &SettingEntry> = old.iter().map(|entry| (entry.match_key(), entry)).collect();
-    let kept: BTreeSet<_> = new.iter().map(SettingEntry::match_key).collect();
+    let new_keys: BTreeSet<_> = new.iter().map(SettingEntry::match_key).collect();
     let change = |key: &str, action, before: &str, after: &str| ValueChange {
         key: key.to_owned(),
         action,
         before: before.to_owned(),
         after: after.to_owned(),
     };
-    let removed = old.iter().filter(|entry| !kept.contains(&entry.match_key()));
+    let removed = old.iter().filter(|entry| !new_keys.contains(&entry.match_key()));
     let mut values: Vec<_> =
         removed.map(|entry| change(&entry.key, ChangeKind::Remove, &entry.text, "")).collect();
     values.extend(new.iter().filter_map(|entry| match existing.get(&entry.match_key()) {

@@ -37,8 +37,9 @@ impl SettingEntry {
 pub(super) fn secret_values<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> Vec<&'a str> {
     let variables = specs.flat_map(|spec| &spec.task.containers).flat_map(|container| &container.env);
     let secret = variables.filter(|it| is_secret(&it.name, &it.value) && it.value.len() >= SECRET_CHARS_MIN);
-    let plain = ["true", "false", "none", "default", "postgres", "password"];
-    let mut values: Vec<&str> = secret.map(|it| it.value.as_str()).filter(|it| !plain.contains(it)).collect();
+    let common_values = ["true", "false", "none", "default", "postgres", "password"];
+    let mut values: Vec<&str> =
+        secret.map(|it| it.value.as_str()).filter(|it| !common_values.contains(it)).collect();
     values.sort_by_key(|value| std::cmp::Reverse(value.len()));
     values.truncate(64);
     values
@@ -250,8 +251,8 @@ impl EntryBuilder<'_> {
         self.entries.push(SettingEntry { hidden_detail: full.to_owned(), ..SettingEntry::new(key, text) });
     }
 
-    fn add_variables<'v>(&mut self, key: &str, all: impl Iterator<Item = (&'v String, &'v String)>) {
-        for (name, value) in all {
+    fn add_variables<'v>(&mut self, key: &str, variables: impl Iterator<Item = (&'v String, &'v String)>) {
+        for (name, value) in variables {
             let text = if is_secret(name, value) { REDACTED.to_owned() } else { redact_passwords(value) };
             self.add_redacted(&format!("{key}.{name}"), &text, value);
         }
@@ -363,7 +364,7 @@ impl EntryBuilder<'_> {
             role: _,
             awaits_healthy: _,
             resources: _,
-            labels: own,
+            labels: container_labels,
             command,
             args,
             hostname,
@@ -385,7 +386,7 @@ impl EntryBuilder<'_> {
             hidden_detail: format!("{image_digest:?} {platforms:?}"),
             ..SettingEntry::new("image", image)
         });
-        self.add_variables("labels", labels(own));
+        self.add_variables("labels", labels(container_labels));
         self.command("entrypoint", command);
         self.command("command", args);
         self.add_variables("environment", env.iter().map(|it| (&it.name, &it.value)));

@@ -26,17 +26,17 @@ impl<'a> ContentSummary<'a> {
 pub(super) fn content_differences(before: &State, requested: &State) -> Vec<Difference> {
     let ids: BTreeSet<ContentId> =
         before.contents().chain(requested.contents()).map(|existing| existing.id).collect();
-    let mut all = Vec::new();
+    let mut differences = Vec::new();
     for id in ids {
         let (old, new) = (before.content(id), requested.content(id));
         let Some(existing) = new.or(old) else { continue };
         let (old, new) = (old.map(ContentSummary::from_content), new.map(ContentSummary::from_content));
         if old != new {
-            let of = format!("{} {}", existing.kind, existing.name);
-            all.extend(difference::diff_values(&of, old.as_ref(), new.as_ref()));
+            let subject = format!("{} {}", existing.kind, existing.name);
+            differences.extend(difference::diff_values(&subject, old.as_ref(), new.as_ref()));
         }
     }
-    all
+    differences
 }
 
 /// Whether a field path in a service's spec is a payload ID. Plans omit these: the version field tells users as much,

@@ -34,14 +34,16 @@ pub fn diff_values<T: fmt::Debug>(of: &str, before: Option<&T>, after: Option<&T
     let leaves =
         |value: Option<&T>| value.map_or(Vec::new(), |value| parse_debug_leaves(&format!("{value:#?}")));
     let (old, new) = (leaves(before), leaves(after));
-    let was: BTreeMap<&str, &str> = old.iter().map(|(path, value)| (path.as_str(), value.as_str())).collect();
-    let is: BTreeMap<&str, &str> = new.iter().map(|(path, value)| (path.as_str(), value.as_str())).collect();
+    let old_values: BTreeMap<&str, &str> =
+        old.iter().map(|(path, value)| (path.as_str(), value.as_str())).collect();
+    let new_values: BTreeMap<&str, &str> =
+        new.iter().map(|(path, value)| (path.as_str(), value.as_str())).collect();
     let mut differences = Vec::new();
     let mut add = |path: &str| {
         let of_map =
             |map: &BTreeMap<&str, &str>| map.get(path).map_or(String::new(), |value| (*value).to_owned());
         let (of, path) = (of.to_owned(), path.to_owned());
-        let (before, after) = (of_map(&was), of_map(&is));
+        let (before, after) = (of_map(&old_values), of_map(&new_values));
         // Empty fields of new or removed objects are left out.
         if before != after
             && !matches!(
@@ -53,7 +55,7 @@ pub fn diff_values<T: fmt::Debug>(of: &str, before: Option<&T>, after: Option<&T
         }
     };
     new.iter().for_each(|(path, _)| add(path));
-    old.iter().filter(|(path, _)| !is.contains_key(path.as_str())).for_each(|(path, _)| add(path));
+    old.iter().filter(|(path, _)| !new_values.contains_key(path.as_str())).for_each(|(path, _)| add(path));
     differences
 }
 
@@ -116,9 +118,9 @@ fn split(line: &str) -> (Option<&str>, &str) {
     let key_ends = if line.starts_with('"') {
         let mut escaped = false;
         let end = line.char_indices().skip(1).find(|(_, c)| {
-            let ends = *c == '"' && !escaped;
+            let is_closing_quote = *c == '"' && !escaped;
             escaped = *c == '\\' && !escaped;
-            ends
+            is_closing_quote
         });
         end.map(|(at, _)| at + 1).filter(|at| line[*at..].starts_with(": "))
     } else {

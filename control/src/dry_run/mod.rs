@@ -119,11 +119,11 @@ pub fn simulate_as(
         let name = name.or_else(|| state.tasks_of(*id).next().map(|task| &task.service_name));
         name.is_some_and(|name| caller.role_in(namespace_of(name)).is_some())
     });
-    let mut without = Simulation::new(state, now);
+    let mut baseline = Simulation::new(state, now);
     if !affected.is_empty() {
-        without.run_to_completion();
+        baseline.run_to_completion();
     }
-    let states = slots::States { before: state, requested: &requested, end, without: without.state() };
+    let states = slots::States { before: state, requested: &requested, end, without: baseline.state() };
     let mut placements = Vec::new();
     affected.retain(|id| {
         let slots = states.placements(*id);
@@ -190,14 +190,15 @@ impl DryRunOutcome {
         }
         let names: BTreeSet<&str> = now.placements.iter().map(|placement| placement.name.as_str()).collect();
         let mut changed = self.placements.iter().filter(|placement| placement.change != SlotChange::Stays);
-        let gone = changed.find(|placement| !names.contains(placement.name.as_str()))?;
-        Some(format!("{} would no longer be affected", gone.name))
+        let missing = changed.find(|placement| !names.contains(placement.name.as_str()))?;
+        Some(format!("{} would no longer be affected", missing.name))
     }
 }
 
-fn describe_mismatch(then: &[Difference], now: &[Difference]) -> Option<String> {
-    let fresh = now.iter().find(|difference| !then.contains(difference) && !is_new_field(then, difference));
-    fresh.or_else(|| then.iter().find(|difference| !now.contains(difference))).map(ToString::to_string)
+fn describe_mismatch(planned: &[Difference], now: &[Difference]) -> Option<String> {
+    let fresh =
+        now.iter().find(|difference| !planned.contains(difference) && !is_new_field(planned, difference));
+    fresh.or_else(|| planned.iter().find(|difference| !now.contains(difference))).map(ToString::to_string)
 }
 
 /// Whether a difference is only the default of a field that the plan's version did not have. A plan lists every field
@@ -264,7 +265,7 @@ fn affected_services(
 
 /// The differences in the specs of all objects.
 fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
-    let mut all = Vec::new();
+    let mut differences = Vec::new();
     let mut services = before.service_ids();
     services.extend(requested.service_ids());
     services.retain(|id| !is_run(before, *id));
@@ -273,48 +274,59 @@ fn spec_differences(before: &State, requested: &State) -> Vec<Difference> {
         if old != new {
             let name =
                 new.as_ref().or(old.as_ref()).map_or(String::new(), |spec: &ServiceSpec| spec.name.clone());
-            let found = difference::diff_values(&format!("service {name}"), old.as_ref(), new.as_ref());
-            all.extend(found.into_iter().filter(|difference| !contents::is_payload(&difference.path)));
+            let service_differences =
+                difference::diff_values(&format!("service {name}"), old.as_ref(), new.as_ref());
+            differences.extend(
+                service_differences.into_iter().filter(|difference| !contents::is_payload(&difference.path)),
+            );
         }
     }
     let networks = |state: &State| state.networks().map(|network| network.id).collect::<BTreeSet<_>>();
     for id in &networks(before) | &networks(requested) {
-        let of = |state: &State| state.network(id).cloned();
-        let (old, new) = (of(before), of(requested));
+        let network_in = |state: &State| state.network(id).cloned();
+        let (old, new) = (network_in(before), network_in(requested));
         let name = new.as_ref().or(old.as_ref()).map_or(String::new(), |network| network.name.clone());
         // The metadata and the owner are not part of the request.
-        let plain = |network: Arc<Network>| Network {
+        let normalize = |network: Arc<Network>| Network {
             meta: Meta::default(),
             declaration: None,
             ..Network::clone(&network)
         };
-        let (old, new) = (old.map(plain), new.map(plain));
+        let (old, new) = (old.map(normalize), new.map(normalize));
         if old != new {
-            all.extend(difference::diff_values(&format!("network {name}"), old.as_ref(), new.as_ref()));
+            differences.extend(difference::diff_values(
+                &format!("network {name}"),
+                old.as_ref(),
+                new.as_ref(),
+            ));
         }
     }
-    all.extend(contents::content_differences(before, requested));
-    all.extend(autoscale::differences(before, requested));
-    all.extend(scheduled::differences(before, requested));
+    differences.extend(contents::content_differences(before, requested));
+    differences.extend(autoscale::differences(before, requested));
+    differences.extend(scheduled::differences(before, requested));
     for new in requested.nodes() {
         let Some(old) = before.node(new.id) else { continue };
         let desired = |node: &Node| (node.role, node.availability, node.labels.clone(), node.taints.clone());
         if desired(old) != desired(new) {
             // The machine's description of itself is not part of the request.
             let new = Node { meta: old.meta, raft: old.raft, ..Node::clone(new) };
-            all.extend(difference::diff_values(&format!("node {}", new.hostname), Some(&**old), Some(&new)));
+            differences.extend(difference::diff_values(
+                &format!("node {}", new.hostname),
+                Some(&**old),
+                Some(&new),
+            ));
         }
     }
-    all
+    differences
 }
 
 fn node_reservations(state: &State, node: NodeId) -> Resources {
     let live = state.tasks_on(node).filter(|task| task.is_live());
     live.fold(Resources::default(), |sum, task| {
-        let more = task.spec.total_reservations();
+        let task_reservations = task.spec.total_reservations();
         Resources {
-            nano_cpus: sum.nano_cpus.saturating_add(more.nano_cpus),
-            memory_bytes: sum.memory_bytes.saturating_add(more.memory_bytes),
+            nano_cpus: sum.nano_cpus.saturating_add(task_reservations.nano_cpus),
+            memory_bytes: sum.memory_bytes.saturating_add(task_reservations.memory_bytes),
         }
     })
 }

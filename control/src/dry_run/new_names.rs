@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 pub(super) fn replace_ids_with_names(
     before: &State,
     requested: &State,
-    mut all: Vec<Difference>,
+    mut differences: Vec<Difference>,
 ) -> Vec<Difference> {
     let networks = requested.networks().filter(|network| before.network(network.id).is_none());
     let networks = networks.map(|network| (network.id.to_string(), network.name.clone()));
@@ -17,21 +17,21 @@ pub(super) fn replace_ids_with_names(
     let contents = contents.map(|content| (content.id.to_string(), content.name.clone()));
     let names: BTreeMap<String, String> = networks.chain(contents).collect();
     if names.is_empty() {
-        return all;
+        return differences;
     }
-    let named = |text: &str| names.get(text).cloned().unwrap_or_else(|| text.to_owned());
-    for difference in &mut all {
-        difference.after = named(&difference.after);
+    let resolve_name = |text: &str| names.get(text).cloned().unwrap_or_else(|| text.to_owned());
+    for difference in &mut differences {
+        difference.after = resolve_name(&difference.after);
         // IDs also appear in paths, as map keys.
         let parts = difference.path.split_inclusive(['.', '[']);
         difference.path = parts
             .map(|part| {
                 let key = part.trim_end_matches(['.', '[']);
-                named(key) + &part[key.len()..]
+                resolve_name(key) + &part[key.len()..]
             })
             .collect();
     }
-    all
+    differences
 }
 
 #[cfg(test)]

@@ -8,25 +8,25 @@ use crate::state::State;
 use std::collections::BTreeSet;
 
 pub(super) fn differences(before: &State, requested: &State) -> Vec<Difference> {
-    let (states, mut all) = ([before, requested], Vec::new());
+    let (states, mut differences) = ([before, requested], Vec::new());
     let names: BTreeSet<_> = states.iter().flat_map(|state| state.cron_jobs()).map(|job| &job.name).collect();
     for name in names {
-        let (of, jobs) = (format!("cron job {name}"), states.map(|state| state.cron_job(name)));
+        let (subject, jobs) = (format!("cron job {name}"), states.map(|state| state.cron_job(name)));
         if jobs[0] == jobs[1] {
             continue;
         }
-        all.extend(diff_values(&of, jobs[0].map(|it| &it.spec), jobs[1].map(|it| &it.spec)));
+        differences.extend(diff_values(&subject, jobs[0].map(|it| &it.spec), jobs[1].map(|it| &it.spec)));
         let [old, new] = jobs.map(|job| job.map(|it| ServiceSpec { spelling: None, ..it.job.clone() }));
-        all.extend(
-            diff_values(&of, old.as_ref(), new.as_ref()).into_iter().filter(|it| !is_payload(&it.path)),
+        differences.extend(
+            diff_values(&subject, old.as_ref(), new.as_ref()).into_iter().filter(|it| !is_payload(&it.path)),
         );
     }
     let policies = states.iter().flat_map(|state| state.backup_policies());
     for volume in policies.map(|policy| &policy.volume).collect::<BTreeSet<_>>() {
         let [old, new] = states.map(|state| state.backup_policy(volume).map(|it| &it.spec));
         if old != new {
-            all.extend(diff_values(&format!("backup policy {volume}"), old, new));
+            differences.extend(diff_values(&format!("backup policy {volume}"), old, new));
         }
     }
-    all
+    differences
 }

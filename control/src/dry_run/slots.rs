@@ -24,25 +24,25 @@ type SlotTasks<'a> = BTreeMap<(Slot, bool), &'a Task>;
 impl States<'_> {
     /// The node of each of a service's slots, before and after the request.
     pub(super) fn placements(&self, service: ServiceId) -> Vec<SlotPlacement> {
-        let [old, new, anyway] = [self.before, self.end, self.without].map(|it| slot_tasks(it, service));
+        let [old, new, baseline] = [self.before, self.end, self.without].map(|it| slot_tasks(it, service));
         let slots: BTreeSet<_> = old.keys().chain(new.keys()).collect();
         let placement = |key: &(Slot, bool)| {
-            let [was, is, would_be] = [&old, &new, &anyway].map(|tasks| tasks.get(key).copied());
+            let [old_task, new_task, would_be] = [&old, &new, &baseline].map(|tasks| tasks.get(key).copied());
             let (slot, is_canary) = *key;
-            let change = classify(was, is);
+            let change = classify(old_task, new_task);
             // A promoted canary task is listed as the successor of the stable one.
             let is_promoted =
-                is_canary && was.zip(new.get(&(slot, false))).is_some_and(|(a, b)| a.id == b.id);
+                is_canary && old_task.zip(new.get(&(slot, false))).is_some_and(|(a, b)| a.id == b.id);
             let happens_anyway = change != SlotChange::Stays
-                && change == classify(was, would_be)
-                && self.is_equivalent(is, would_be);
-            let name = is.or(was).filter(|_| !is_promoted && !happens_anyway)?.name();
+                && change == classify(old_task, would_be)
+                && self.is_equivalent(new_task, would_be);
+            let name = new_task.or(old_task).filter(|_| !is_promoted && !happens_anyway)?.name();
             Some(SlotPlacement {
                 name: if is_canary { format!("{name} (canary)") } else { name },
-                node_before: hostname(self.before, was),
-                node_after: hostname(self.end, is),
+                node_before: hostname(self.before, old_task),
+                node_after: hostname(self.end, new_task),
                 change,
-                pending_reason: is
+                pending_reason: new_task
                     .filter(|it| it.node.is_none())
                     .map(|it| it.note.clone())
                     .unwrap_or_default(),
@@ -53,22 +53,25 @@ impl States<'_> {
 
     /// Whether a slot ends the same with and without the request. Any request can tip the scheduler's choice between two
     /// nodes, so another node counts only if the request has changed the first.
-    fn is_equivalent(&self, with: Option<&Task>, without: Option<&Task>) -> bool {
-        let Some((with, without)) = with.zip(without) else { return with.is_none() && without.is_none() };
+    fn is_equivalent(&self, with_change: Option<&Task>, without_change: Option<&Task>) -> bool {
+        let Some((with_change, without_change)) = with_change.zip(without_change) else {
+            return with_change.is_none() && without_change.is_none();
+        };
         let is_unchanged = |node: NodeId| self.before.node(node) == self.requested.node(node);
-        with.spec == without.spec
-            && (with.node == without.node || with.node.is_some() && without.node.is_some_and(is_unchanged))
+        with_change.spec == without_change.spec
+            && (with_change.node == without_change.node
+                || with_change.node.is_some() && without_change.node.is_some_and(is_unchanged))
     }
 }
 
-fn classify(was: Option<&Task>, is: Option<&Task>) -> SlotChange {
-    match (was, is) {
+fn classify(old: Option<&Task>, new: Option<&Task>) -> SlotChange {
+    match (old, new) {
         (None, None) => SlotChange::Stays,
         (None, Some(_)) => SlotChange::Starts,
         (Some(_), None) => SlotChange::Stops,
-        (Some(was), Some(is)) if was.node.is_none() && is.node.is_some() => SlotChange::Starts,
-        (Some(was), Some(is)) if was.id != is.id => SlotChange::Replaced,
-        (Some(was), Some(is)) if was.spec != is.spec => SlotChange::Updated,
+        (Some(old), Some(new)) if old.node.is_none() && new.node.is_some() => SlotChange::Starts,
+        (Some(old), Some(new)) if old.id != new.id => SlotChange::Replaced,
+        (Some(old), Some(new)) if old.spec != new.spec => SlotChange::Updated,
         (Some(_), Some(_)) => SlotChange::Stays,
     }
 }

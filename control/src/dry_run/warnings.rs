@@ -53,9 +53,10 @@ fn drain_warnings(before: &State, requested: &State, now: Timestamp) -> Vec<Stri
     let mut simulation = Simulation::new(requested, now);
     simulation.run_to_completion();
     let (end, host) = (simulation.state(), &node.hostname);
-    let held = end.tasks_on(node.id).filter(|task| is_active(task) && is_held_by_budget(end, task));
+    let blocked_tasks = end.tasks_on(node.id).filter(|task| is_active(task) && is_held_by_budget(end, task));
     let interrupted = runs.into_iter().filter(|task| !end.task(task.id).is_some_and(|it| is_active(it)));
-    held.map(|task| format!("{} stays on {host} until --max-disrupted allows it to stop", task.name()))
+    blocked_tasks
+        .map(|task| format!("{} stays on {host} until --max-disrupted allows it to stop", task.name()))
         .chain(
             interrupted.map(|task| format!("{}, a cron job's task on {host}, is interrupted", task.name())),
         )

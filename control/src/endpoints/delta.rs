@@ -112,8 +112,8 @@ impl Section {
         }
         self.challenge_responses
             .extend(delta.challenge_responses.into_iter().map(|response| (response.token.clone(), response)));
-        for (key, standing) in delta.traffic_changes {
-            self.tasks.get_mut(&key).ok_or(DeltaMismatch)?.traffic_state = standing;
+        for (key, traffic_state) in delta.traffic_changes {
+            self.tasks.get_mut(&key).ok_or(DeltaMismatch)?.traffic_state = traffic_state;
         }
         Ok(())
     }
@@ -197,7 +197,7 @@ pub fn full_snapshot(state: &State, part: DirectoryPart) -> PartDelta {
         for (address, _) in state.address_owners(network.id) {
             let row = address_owner(state, network.id, address)
                 .filter(|row| part != DirectoryPart::Published || row.is_published);
-            delta.upserted_tasks.extend(row.map(|found| ((network.vni, address), found.into_entry(part))));
+            delta.upserted_tasks.extend(row.map(|owner| ((network.vni, address), owner.into_entry(part))));
         }
     }
     PartDelta::Section(part, delta)
@@ -249,11 +249,11 @@ pub fn deltas_between(before: &State, after: &State) -> BTreeMap<DirectoryPart, 
         let parts: BTreeSet<DirectoryPart> =
             networks().map(DirectoryPart::Network).chain([DirectoryPart::Published]).collect();
         for part in parts {
-            let was = old.and_then(|service| service_access(before, service, part));
-            let is = new.and_then(|service| service_access(after, service, part));
-            match is {
-                _ if is == was => {}
-                Some(is) => sections.delta_mut(part).services.push((id, is)),
+            let previous = old.and_then(|service| service_access(before, service, part));
+            let current = new.and_then(|service| service_access(after, service, part));
+            match current {
+                _ if current == previous => {}
+                Some(current) => sections.delta_mut(part).services.push((id, current)),
                 None => sections.delta_mut(part).services_gone.push(id),
             }
         }
@@ -272,18 +272,18 @@ pub fn deltas_between(before: &State, after: &State) -> BTreeMap<DirectoryPart, 
     for (id, address) in addresses {
         // A network exists as long as any task has an address on it.
         let Some(network) = after.network(id).or_else(|| before.network(id)) else { continue };
-        let (was, is) = (address_owner(before, id, address), address_owner(after, id, address));
+        let (previous, current) = (address_owner(before, id, address), address_owner(after, id, address));
         let key = (network.vni, address);
         sections.record_change(
             DirectoryPart::Network(id),
             key,
-            was.map(|found| found.entry),
-            is.map(|found| found.entry),
+            previous.map(|owner| owner.entry),
+            current.map(|owner| owner.entry),
         );
-        let published = |found: Option<AddressOwner>| {
-            found.filter(|found| found.is_published).map(|found| found.into_entry(DirectoryPart::Published))
+        let published = |owner: Option<AddressOwner>| {
+            owner.filter(|owner| owner.is_published).map(|owner| owner.into_entry(DirectoryPart::Published))
         };
-        sections.record_change(DirectoryPart::Published, key, published(was), published(is));
+        sections.record_change(DirectoryPart::Published, key, published(previous), published(current));
     }
 
     let mut deltas: BTreeMap<DirectoryPart, PartDelta> =
@@ -327,7 +327,7 @@ pub fn removes_backends(before: &State, after: &State) -> bool {
         let (old, new) = before_and_after(change);
         old.is_some_and(is_ready) && !new.is_some_and(is_ready)
     });
-    let gone = || {
+    let has_endpoint_change = || {
         before.service_map().diff(after.service_map()).any(|change| {
             let (old, new) = before_and_after(change);
             old.is_some()
@@ -335,11 +335,11 @@ pub fn removes_backends(before: &State, after: &State) -> bool {
                     != new.map(|it| (&it.endpoint, &it.spec.endpoint.named, it.traffic_split()))
         })
     };
-    let serves = |task: &Arc<Task>| traffic_state(task) == TrafficState::Serving;
-    lost || gone()
+    let is_serving = |task: &Arc<Task>| traffic_state(task) == TrafficState::Serving;
+    lost || has_endpoint_change()
         || before.all_tasks().diff(after.all_tasks()).any(|change| {
             let (old, new) = before_and_after(change);
-            old.is_some_and(serves) && !new.is_some_and(serves)
+            old.is_some_and(is_serving) && !new.is_some_and(is_serving)
         })
 }
 
@@ -353,16 +353,16 @@ impl SectionDeltas {
 
     fn diff_challenge_responses(
         &mut self,
-        was: &BTreeMap<&str, &ChallengeResponse>,
+        old: &BTreeMap<&str, &ChallengeResponse>,
         is: &BTreeMap<&str, &ChallengeResponse>,
     ) {
-        if was != is {
+        if old != is {
             let section = self.delta_mut(DirectoryPart::Published);
-            let new = is.iter().filter(|(token, response)| was.get(*token) != Some(*response));
+            let new = is.iter().filter(|(token, response)| old.get(*token) != Some(*response));
             section.challenge_responses =
                 new.map(|(_, response)| ChallengeResponse::clone(response)).collect();
-            let gone = was.keys().filter(|token| !is.contains_key(*token));
-            section.answers_gone = gone.map(|token| (*token).to_owned()).collect();
+            let removed_tokens = old.keys().filter(|token| !is.contains_key(*token));
+            section.answers_gone = removed_tokens.map(|token| (*token).to_owned()).collect();
         }
     }
 
@@ -370,16 +370,18 @@ impl SectionDeltas {
         &mut self,
         part: DirectoryPart,
         key: NetworkAddress,
-        was: Option<TaskEntry>,
-        is: Option<TaskEntry>,
+        previous: Option<TaskEntry>,
+        current: Option<TaskEntry>,
     ) {
-        match (was, is) {
-            _ if was == is => {}
+        match (previous, current) {
+            _ if previous == current => {}
             (_, None) => self.delta_mut(part).rows_gone.push(key),
-            (Some(was), Some(is)) if was == (TaskEntry { traffic_state: was.traffic_state, ..is }) => {
-                self.delta_mut(part).traffic_changes.push((key, is.traffic_state));
+            (Some(previous), Some(current))
+                if previous == (TaskEntry { traffic_state: previous.traffic_state, ..current }) =>
+            {
+                self.delta_mut(part).traffic_changes.push((key, current.traffic_state));
             }
-            (_, Some(is)) => self.delta_mut(part).upserted_tasks.push((key, is)),
+            (_, Some(current)) => self.delta_mut(part).upserted_tasks.push((key, current)),
         }
     }
 }

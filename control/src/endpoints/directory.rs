@@ -180,15 +180,16 @@ pub enum TrafficState {
 pub struct DeltaMismatch;
 
 impl EndpointDirectory {
-    /// The table that node `me` derives from the directory.
-    pub fn table_for_node(&self, me: NodeId) -> EndpointTable {
+    /// The table that node `local_node` derives from the directory.
+    pub fn table_for_node(&self, local_node: NodeId) -> EndpointTable {
         let home = |row: &TaskEntry| self.nodes.get(&row.node);
         let networks: BTreeMap<NetworkId, NetworkTable> = self
             .sections
             .values()
             .filter_map(|section| Some((section.network.clone()?, section)))
             .map(|(network, section)| {
-                let is_here = |row: &TaskEntry| home(row).is_some_and(|node_entry| node_entry.id == me);
+                let is_here =
+                    |row: &TaskEntry| home(row).is_some_and(|node_entry| node_entry.id == local_node);
                 let has_tasks =
                     section.tasks.values().any(|row| row.service != GATEWAY_SERVICE_ID && is_here(row));
                 // Gateways do not connect to one another, so nodes without a task need no route to other gateways.
@@ -199,24 +200,26 @@ impl EndpointDirectory {
                     Some((*address, Route { node, service: Some(row.service), dns_names: Vec::new() }))
                 };
                 let mut routes = section.tasks.iter().filter_map(route).collect();
-                names::add(&self.nodes, section, me, &mut routes);
-                (network.id, NetworkTable { routes, services: self.services(section, me), network })
+                names::add(&self.nodes, section, local_node, &mut routes);
+                (network.id, NetworkTable { routes, services: self.services(section, local_node), network })
             })
             .collect();
-        let reached = self.exposed_services(me);
-        let (ports, routed) = (published_ports(&reached, me), routed_services(&reached));
-        let named: BTreeSet<NodeId> = networks
+        let reached = self.exposed_services(local_node);
+        let (ports, routed) = (published_ports(&reached, local_node), routed_services(&reached));
+        let referenced_nodes: BTreeSet<NodeId> = networks
             .values()
             .flat_map(|table| table.routes.values().map(|route| route.node))
             .chain(ports.iter().flat_map(|port| port.backends.iter().map(|backend| backend.node)))
             .chain(routed.iter().flat_map(|service| service.backends.iter().map(|backend| backend.node)))
             .collect();
-        let called = self.receives_forwarded_traffic(me);
+        let receives_traffic = self.receives_forwarded_traffic(local_node);
         let peers = self
             .nodes
             .values()
-            .filter(|node_entry| node_entry.id != me)
-            .filter(|node_entry| named.contains(&node_entry.id) || called && !node_entry.status.is_lost())
+            .filter(|node_entry| node_entry.id != local_node)
+            .filter(|node_entry| {
+                referenced_nodes.contains(&node_entry.id) || receives_traffic && !node_entry.status.is_lost()
+            })
             .map(|node_entry| (node_entry.id, node_entry.addr.clone()))
             .collect();
         let challenge_responses = self
@@ -225,11 +228,11 @@ impl EndpointDirectory {
             .map(|section| section.challenge_responses.values().cloned());
         let challenge_responses = challenge_responses.into_iter().flatten().collect();
         let without_http =
-            self.nodes.values().any(|node_entry| node_entry.id == me && node_entry.without_http);
+            self.nodes.values().any(|node_entry| node_entry.id == local_node && node_entry.without_http);
         EndpointTable { peers, networks, ports, routed_services: routed, challenge_responses, without_http }
     }
 
-    fn services(&self, section: &Section, me: NodeId) -> Vec<ServiceEntry> {
+    fn services(&self, section: &Section, local_node: NodeId) -> Vec<ServiceEntry> {
         let mut rows = group_by_service(section);
         let client_selectors = subsets::client_selectors(section);
         let entry = |(service, reached): (&ServiceId, &ServiceAccess)| {
@@ -237,18 +240,21 @@ impl EndpointDirectory {
             let is_lost = |row: &TaskEntry| {
                 self.nodes.get(&row.node).is_none_or(|node_entry| node_entry.status.is_lost())
             };
-            let mut backends: Vec<Backend> =
-                self.listed_backends(&rows, reached, me).into_iter().map(|(_, backend)| backend).collect();
+            let mut backends: Vec<Backend> = self
+                .listed_backends(&rows, reached, local_node)
+                .into_iter()
+                .map(|(_, backend)| backend)
+                .collect();
             let is_standby = standby_versions(&backends, reached.split);
             backends.retain(|backend| !is_standby(backend.spec_version));
             // A task on a suspect node gets no new connections but keeps existing ones: its node may be back soon.
             let is_used = |address| backends.iter().any(|backend| backend.address == address);
-            let keeps = |((_, address), row): &&(NetworkAddress, TaskEntry)| match row.traffic_state {
+            let is_retained = |((_, address), row): &&(NetworkAddress, TaskEntry)| match row.traffic_state {
                 TrafficState::Draining => !is_lost(row) && !is_used(*address),
                 TrafficState::Serving => !is_lost(row) && !is_used(*address),
                 TrafficState::Routed => false,
             };
-            let draining = rows.iter().filter(keeps).map(|((_, address), _)| *address).collect();
+            let draining = rows.iter().filter(is_retained).map(|((_, address), _)| *address).collect();
             let lists_unready = reached.named.iter().any(NamedEntry::includes_unready);
             let unready = rows.iter().filter(|((_, address), row)| {
                 lists_unready && !is_lost(row) && !is_standby(row.spec_version) && !is_used(*address)
@@ -286,29 +292,33 @@ impl EndpointDirectory {
         &self,
         rows: &[(NetworkAddress, TaskEntry)],
         access: &ServiceAccess,
-        me: NodeId,
+        local_node: NodeId,
     ) -> Vec<(u32, Backend)> {
         let Some(split) = access.split.filter(|split| split.percent == 0) else {
-            return self.usable_backends(rows, access.fails_open, me);
+            return self.usable_backends(rows, access.fails_open, local_node);
         };
         let (canary, stable): (Vec<_>, Vec<_>) =
             rows.iter().copied().partition(|(_, row)| row.spec_version == split.spec_version);
-        [stable, canary].iter().flat_map(|side| self.usable_backends(side, access.fails_open, me)).collect()
+        [stable, canary]
+            .iter()
+            .flat_map(|side| self.usable_backends(side, access.fails_open, local_node))
+            .collect()
     }
 
-    /// The tasks to which `me` can send new connections. A node's own tasks stay usable when the managers lose contact
+    /// The tasks to which `local_node` can send new connections. A node's own tasks stay usable when the managers lose contact
     /// with the node. If all tasks are on suspect nodes, they are used anyway rather than refusing the connection.
     fn usable_backends(
         &self,
         rows: &[(NetworkAddress, TaskEntry)],
         fails_open: bool,
-        me: NodeId,
+        local_node: NodeId,
     ) -> Vec<(u32, Backend)> {
-        match self
-            .reachable_backends(rows.iter().filter(|(_, row)| row.traffic_state == TrafficState::Serving), me)
-        {
+        match self.reachable_backends(
+            rows.iter().filter(|(_, row)| row.traffic_state == TrafficState::Serving),
+            local_node,
+        ) {
             none if none.is_empty() && fails_open => {
-                self.reachable_backends(rows.iter().filter(|(_, row)| row.fails_startup_probe), me)
+                self.reachable_backends(rows.iter().filter(|(_, row)| row.fails_startup_probe), local_node)
             }
             serving => serving,
         }
@@ -317,9 +327,9 @@ impl EndpointDirectory {
     fn reachable_backends<'a>(
         &self,
         rows: impl Iterator<Item = &'a (NetworkAddress, TaskEntry)>,
-        me: NodeId,
+        local_node: NodeId,
     ) -> Vec<(u32, Backend)> {
-        let (mut seen, mut suspect) = (Vec::new(), Vec::new());
+        let (mut responsive, mut suspect) = (Vec::new(), Vec::new());
         for ((vni, address), row) in rows {
             let Some(node_entry) = self.nodes.get(&row.node) else { continue };
             let backend = (
@@ -332,25 +342,25 @@ impl EndpointDirectory {
                 },
             );
             match node_entry.status {
-                _ if node_entry.id == me => seen.push(backend),
-                NodeStatus::Ready => seen.push(backend),
+                _ if node_entry.id == local_node => responsive.push(backend),
+                NodeStatus::Ready => responsive.push(backend),
                 NodeStatus::Suspect => suspect.push(backend),
                 NodeStatus::Unknown | NodeStatus::Down | NodeStatus::Left => {}
             }
         }
-        if seen.is_empty() { suspect } else { seen }
+        if responsive.is_empty() { suspect } else { responsive }
     }
 
-    fn exposed_services<'a>(&'a self, me: NodeId) -> Vec<ExposedService<'a>> {
+    fn exposed_services<'a>(&'a self, local_node: NodeId) -> Vec<ExposedService<'a>> {
         let Some(section) = self.sections.get(&DirectoryPart::Published) else { return Vec::new() };
-        let all = group_by_service(section);
+        let rows_by_service = group_by_service(section);
         let reached = |(service, access): (&ServiceId, &'a ServiceAccess)| {
-            let own = all.get(service).map_or(&[][..], Vec::as_slice);
-            let (rows, subsets) = match pools::backend_tasks(section, &all, access) {
+            let service_rows = rows_by_service.get(service).map_or(&[][..], Vec::as_slice);
+            let (rows, subsets) = match pools::backend_tasks(section, &rows_by_service, access) {
                 Some((rows, subsets)) => (Cow::Owned(rows), subsets),
-                None => (Cow::Borrowed(own), subsets::by_address(&access.subsets, own)),
+                None => (Cow::Borrowed(service_rows), subsets::by_address(&access.subsets, service_rows)),
             };
-            let usable = self.listed_backends(&rows, access, me);
+            let usable = self.listed_backends(&rows, access, local_node);
             let exposing = rows.iter().filter(|(_, row)| row.exposed_port != 0);
             let exposed_ports = exposing.map(|((_, address), row)| (*address, row.exposed_port)).collect();
             // All backends are on one network.
@@ -368,29 +378,30 @@ impl EndpointDirectory {
         section.services.iter().map(reached).collect()
     }
 
-    /// Whether other nodes can forward clients to tasks on `me`. Any node accepts clients for a route or an ingress
+    /// Whether other nodes can forward clients to tasks on `local_node`. Any node accepts clients for a route or an ingress
     /// port and forwards them to a task's node, and that node accepts connections only from known peers.
-    fn receives_forwarded_traffic(&self, me: NodeId) -> bool {
+    fn receives_forwarded_traffic(&self, local_node: NodeId) -> bool {
         let Some(section) = self.sections.get(&DirectoryPart::Published) else { return false };
-        let number = self.nodes.iter().find(|(_, node_entry)| node_entry.id == me).map(|(number, _)| *number);
+        let number =
+            self.nodes.iter().find(|(_, node_entry)| node_entry.id == local_node).map(|(number, _)| *number);
         let on_every_node =
             |service: &ServiceId| section.services.get(service).is_some_and(ServiceAccess::is_on_every_node);
         section.tasks.values().any(|row| Some(row.node) == number && on_every_node(&row.service))
     }
 }
 
-fn published_ports(reached: &[ExposedService<'_>], me: NodeId) -> Vec<PublishedPort> {
+fn published_ports(reached: &[ExposedService<'_>], local_node: NodeId) -> Vec<PublishedPort> {
     let mut ports = Vec::new();
     for ExposedService { service, access, vni, backends, subsets, .. } in reached {
         for (index, port) in access.ports.iter().chain(&access.bound_ports).enumerate() {
             let target = |backend: &Backend| {
-                let own =
+                let subset_target =
                     subsets.get(&backend.address).map(|it| it.port_targets.get(index).copied().unwrap_or(0));
-                own.unwrap_or(port.target)
+                subset_target.unwrap_or(port.target)
             };
             let mut backends = Vec::from_iter(backends.iter().copied().filter(|it| target(it) != 0));
             if port.mode == PortMode::Host {
-                backends.retain(|backend| backend.node == me);
+                backends.retain(|backend| backend.node == local_node);
                 if backends.is_empty() {
                     continue;
                 }
@@ -420,40 +431,41 @@ fn published_ports(reached: &[ExposedService<'_>], me: NodeId) -> Vec<PublishedP
 }
 
 fn routed_services(reached: &[ExposedService<'_>]) -> Vec<RoutedService> {
-    let service = |of: &ExposedService<'_>| {
-        let port_of = |backend: &Backend| of.exposed_ports.get(&backend.address).copied().unwrap_or_default();
+    let service = |exposed: &ExposedService<'_>| {
+        let port_of =
+            |backend: &Backend| exposed.exposed_ports.get(&backend.address).copied().unwrap_or_default();
         // A canary whose image exposes another port must not take all requests.
-        let canary = of.access.split.filter(|split| split.percent < 100).map(|split| split.spec_version);
-        let newest = of
+        let canary = exposed.access.split.filter(|split| split.percent < 100).map(|split| split.spec_version);
+        let newest = exposed
             .backends
             .iter()
             .map(|it| (Some(it.spec_version) != canary, it.spec_version, port_of(it)))
             .max();
         let exposed_port = newest.map_or(0, |(.., port)| port);
-        let source = of.access.http_source.clone();
+        let source = exposed.access.http_source.clone();
         let names_port = |label: &String| label.to_ascii_lowercase().ends_with(".server.port");
         // While an update changes the image's port, requests for that port go to the new tasks.
         let is_explicit = source.as_ref().is_none_or(|source| source.labels.keys().any(names_port));
         let backends =
-            of.backends.iter().filter(|it| is_explicit || [0, exposed_port].contains(&port_of(it)));
+            exposed.backends.iter().filter(|it| is_explicit || [0, exposed_port].contains(&port_of(it)));
         let ports = Vec::from_iter(source.iter().flat_map(|it| &it.routes).map(|it| it.port));
         let backends = Vec::from_iter(backends.copied());
         RoutedService {
-            overrides: subsets::route_overrides(&ports, &backends, &of.subsets),
-            service: of.service,
-            name: of.access.name.clone(),
-            legacy_http_routes: of.access.legacy_http_routes.clone(),
-            labels: of.access.http_labels.clone(),
+            overrides: subsets::route_overrides(&ports, &backends, &exposed.subsets),
+            service: exposed.service,
+            name: exposed.access.name.clone(),
+            legacy_http_routes: exposed.access.legacy_http_routes.clone(),
+            labels: exposed.access.http_labels.clone(),
             source,
             exposed_port,
-            vni: of.vni,
+            vni: exposed.vni,
             backends,
-            split: of.access.split,
-            is_autoscaled: of.access.is_autoscaled,
-            wake_timeout: of.access.wake_timeout,
+            split: exposed.access.split,
+            is_autoscaled: exposed.access.is_autoscaled,
+            wake_timeout: exposed.access.wake_timeout,
         }
     };
-    reached.iter().filter(|of| of.access.is_routed()).map(service).collect()
+    reached.iter().filter(|exposed| exposed.access.is_routed()).map(service).collect()
 }
 
 fn group_by_service(section: &Section) -> BTreeMap<ServiceId, Vec<(NetworkAddress, TaskEntry)>> {

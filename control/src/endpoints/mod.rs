@@ -201,7 +201,10 @@ pub fn compile_routes(services: &[RoutedService]) -> Vec<Vec<rswarm_routes::Rout
         source,
         exposed_port: it.exposed_port,
     });
-    http::compile_routes(&candidates.collect::<Vec<_>>()).into_iter().map(|reading| reading.routes).collect()
+    http::compile_routes(&candidates.collect::<Vec<_>>())
+        .into_iter()
+        .map(|compiled| compiled.routes)
+        .collect()
 }
 
 /// Builds the endpoint table of `node`.
@@ -219,20 +222,20 @@ pub fn table_for_node(state: &State, node: NodeId) -> EndpointTable {
 /// when the managers lose contact with the node. If all tasks are on suspect nodes, they are used anyway rather than
 /// refusing the connection.
 pub fn routable_tasks<'a>(state: &'a State, service: &Service, from: NodeId) -> Vec<&'a Arc<Task>> {
-    let (mut seen, mut suspect) = (Vec::new(), Vec::new());
+    let (mut responsive, mut suspect) = (Vec::new(), Vec::new());
     for task in state.tasks_of(service.id) {
         let Some(node) = task.node.and_then(|node| state.node(node)) else { continue };
         if !task.is_serving() || !task.is_wanted() {
             continue;
         }
         match node.status {
-            _ if node.id == from => seen.push(task),
-            NodeStatus::Ready => seen.push(task),
+            _ if node.id == from => responsive.push(task),
+            NodeStatus::Ready => responsive.push(task),
             NodeStatus::Suspect => suspect.push(task),
             NodeStatus::Unknown | NodeStatus::Down | NodeStatus::Left => {}
         }
     }
-    if seen.is_empty() { suspect } else { seen }
+    if responsive.is_empty() { suspect } else { responsive }
 }
 
 #[cfg(test)]

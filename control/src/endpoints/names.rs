@@ -74,19 +74,20 @@ pub(super) fn id(task: &Task) -> TaskId {
     }
 }
 
-/// Adds the names of a network's tasks to their routes, as node `me` sees them.
+/// Adds the names of a network's tasks to their routes, as node `local_node` sees them.
 pub(super) fn add(
     nodes: &BTreeMap<u64, NodeEntry>,
     section: &Section,
-    me: NodeId,
+    local_node: NodeId,
     routes: &mut BTreeMap<Ipv4Addr, Route>,
 ) {
-    let home = |row: &TaskEntry| nodes.get(&row.node).filter(|node| node.id == me || !node.status.is_lost());
-    let serves = |row: &TaskEntry| row.traffic_state == TrafficState::Serving && home(row).is_some();
+    let home =
+        |row: &TaskEntry| nodes.get(&row.node).filter(|node| node.id == local_node || !node.status.is_lost());
+    let is_serving = |row: &TaskEntry| row.traffic_state == TrafficState::Serving && home(row).is_some();
     // While a task is being replaced, the slot's names resolve to whichever task is serving.
     let failing_startup: BTreeSet<_> =
         section.tasks.values().filter(|it| it.fails_startup_probe).map(|it| (it.service, it.slot)).collect();
-    let served = section.tasks.values().filter(|row| serves(row)).map(|row| (row.service, row.slot));
+    let served = section.tasks.values().filter(|row| is_serving(row)).map(|row| (row.service, row.slot));
     let served: BTreeSet<_> = served.filter(|slot| failing_startup.contains(slot)).collect();
     for ((_, address), row) in &section.tasks {
         let (Some(service), Some(node)) = (section.services.get(&row.service), home(row)) else { continue };
@@ -97,7 +98,7 @@ pub(super) fn add(
             route.dns_names = ordered_dns_names(service, row.slot);
         }
         let fills_slot = is_ordered
-            || serves(row)
+            || is_serving(row)
             || row.fails_startup_probe && !served.contains(&(row.service, row.slot));
         if fills_slot {
             route.dns_names.extend(slot_dns_names(service, row.slot));
@@ -109,7 +110,7 @@ pub(super) fn add(
             hostname.as_ref().filter(|_| !domain.is_empty()).map(|name| format!("{name}.{domain}"));
         route.dns_names.extend(hostname.into_iter().chain(qualified));
         // Under Compose, a process can bind to its service's name. Other tasks still resolve that name to the service.
-        if service.fails_open && node.id == me {
+        if service.fails_open && node.id == local_node {
             let is_plain =
                 |name: &&str| !service.named.iter().any(|it| it.endpoint.name().eq_ignore_ascii_case(name));
             route.dns_names.extend(service_dns_names(service).filter(is_plain).map(str::to_owned));
@@ -123,10 +124,13 @@ fn service_dns_names(service: &ServiceAccess) -> impl Iterator<Item = &str> {
 
 /// `web.1` and `1.web` for the service's name and each alias, and Compose's container name `shop-web-1`.
 fn slot_dns_names(service: &ServiceAccess, slot: Slot) -> Vec<String> {
-    let all = service_dns_names(service);
+    let service_names = service_dns_names(service);
     let stack = &service.discovery.stack;
     let container = name_in_stack(service).map(|short| format!("{stack}-{short}-{slot}"));
-    all.flat_map(|name| [format!("{name}.{slot}"), format!("{slot}.{name}")]).chain(container).collect()
+    service_names
+        .flat_map(|name| [format!("{name}.{slot}"), format!("{slot}.{name}")])
+        .chain(container)
+        .collect()
 }
 
 /// `db-0.db`, and `db-0.NAME` for each headless endpoint, with and without the namespace.
@@ -136,9 +140,12 @@ fn ordered_dns_names(service: &ServiceAccess, slot: Slot) -> Vec<String> {
         endpoints.filter(|it| matches!(it.kind(), EndpointKind::Headless { .. })).map(NamedEndpoint::name);
     let namespace = namespace_of(&service.name);
     let mut names = Vec::new();
-    for own in name_in_stack(service).into_iter().chain([local_name(&service.name)]) {
-        for domain in headless.clone().filter(|it| *it != own).chain([own]) {
-            names.extend([format!("{own}-{slot}.{domain}"), format!("{own}-{slot}.{domain}.{namespace}")]);
+    for service_name in name_in_stack(service).into_iter().chain([local_name(&service.name)]) {
+        for domain in headless.clone().filter(|it| *it != service_name).chain([service_name]) {
+            names.extend([
+                format!("{service_name}-{slot}.{domain}"),
+                format!("{service_name}-{slot}.{domain}.{namespace}"),
+            ]);
         }
     }
     names

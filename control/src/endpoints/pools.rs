@@ -11,8 +11,8 @@ use std::net::Ipv4Addr;
 type Rows = Vec<(NetworkAddress, TaskEntry)>;
 
 /// The endpoint that makes a service the frontend of a pool.
-pub fn find_frontend(named: &[NamedEntry]) -> Option<&NamedEntry> {
-    named.iter().find(|it| it.endpoint.role() == Some(PoolRole::Frontend))
+pub fn find_frontend(entries: &[NamedEntry]) -> Option<&NamedEntry> {
+    entries.iter().find(|it| it.endpoint.role() == Some(PoolRole::Frontend))
 }
 
 /// Gives backends the virtual IP of their frontend. They keep their own on a network that it has not joined.
@@ -26,7 +26,7 @@ pub(super) fn share_virtual_ips(services: &mut [ServiceEntry]) {
     }));
     for ServiceEntry { name, named, .. } in services {
         for entry in named.iter_mut().filter(|it| it.endpoint.role() == Some(PoolRole::Backend)) {
-            entry.vip = entry.vip.map(|own| vips.get(&key(name, entry)).copied().unwrap_or(own));
+            entry.vip = entry.vip.map(|own_vip| vips.get(&key(name, entry)).copied().unwrap_or(own_vip));
         }
     }
 }

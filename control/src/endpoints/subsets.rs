@@ -105,8 +105,8 @@ pub(super) fn route_overrides(
         let Some(subset) = subsets.get(address) else { continue };
         let mut targets = BTreeMap::new();
         for (port, target) in ports.iter().zip(&subset.route_targets) {
-            let known = targets.entry(*port).or_insert(0);
-            *known = if *known == 0 { *target } else { *known };
+            let existing = targets.entry(*port).or_insert(0);
+            *existing = if *existing == 0 { *target } else { *existing };
         }
         let changed = targets.into_iter().filter(|(port, target)| port != target);
         overrides.extend(changed.map(|(port, target)| PortOverride { address: *address, port, target }));

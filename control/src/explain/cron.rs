@@ -21,8 +21,9 @@ impl Explainer<'_> {
         };
         let zone = if schedule.timezone.is_empty() { "UTC" } else { &schedule.timezone };
         let problems = collect_problems(self.state, self.now).into_iter();
-        let own = problems.filter(|problem| matches!(&problem.subject, Subject::CronJob(of) if of == name));
-        let mut facts: Vec<_> = own.map(|problem| ("Trouble", problem.message)).collect();
+        let job_problems =
+            problems.filter(|problem| matches!(&problem.subject, Subject::CronJob(of) if of == name));
+        let mut facts: Vec<_> = job_problems.map(|problem| ("Trouble", problem.message)).collect();
         facts.push(("Schedule", format!("{} ({zone})", schedule.expressions.join("; "))));
         facts.push(("Overlap", job.spec.overlap.to_string()));
         facts.extend(job.last_success.map(|at| ("Last success", format_time(job, at))));
@@ -61,12 +62,12 @@ impl Explainer<'_> {
         if let Some(service) = run.service.and_then(|id| self.state.service(id)) {
             return self.explain_service(service).waits;
         }
-        let wait = |earlier: &CronRun| Wait {
+        let wait = |earlier_run: &CronRun| Wait {
             subject: run.name.clone(),
-            condition: format!("run {} to stop", earlier.name),
+            condition: format!("run {} to stop", earlier_run.name),
             since: Some(Timestamp(run.scheduled_at.0).min(self.now)),
             next: None,
         };
-        job.history.iter().filter(|earlier| is_busy(self.state, earlier)).map(wait).collect()
+        job.history.iter().filter(|earlier_run| is_busy(self.state, earlier_run)).map(wait).collect()
     }
 }

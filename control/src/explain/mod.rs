@@ -85,7 +85,7 @@ pub fn explain(
     state: &State,
     heartbeats: &Heartbeats,
     now: Timestamp,
-    about: ObjectRef,
+    object: ObjectRef,
 ) -> Option<Explanation> {
     let explainer = Explainer {
         state,
@@ -93,7 +93,7 @@ pub fn explain(
         now,
         pending_waits: control_loop::pending_waits(state, heartbeats, now),
     };
-    match about {
+    match object {
         ObjectRef::Task(task) => state.task(task).map(|task| explainer.explain_task(task)),
         ObjectRef::Service(service) => state
             .service(service)
@@ -135,7 +135,7 @@ struct Explainer<'a> {
 impl Explainer<'_> {
     /// The waits that the next reconcile pass would record for an object.
     fn waits_for_subject(&self, subject: WaitSubject) -> impl Iterator<Item = &RecordedWait> {
-        self.pending_waits.iter().filter(move |hold| hold.subject == subject)
+        self.pending_waits.iter().filter(move |wait| wait.subject == subject)
     }
 
     fn hostname(&self, node: NodeId) -> String {
@@ -160,8 +160,8 @@ impl Explainer<'_> {
     }
 }
 
-fn describe_wait_reason(why: WaitReason) -> &'static str {
-    match why {
+fn describe_wait_reason(reason: WaitReason) -> &'static str {
+    match reason {
         WaitReason::Restart => "the restart delay",
         WaitReason::UpdateDelay => "the update delay after this slot",
         WaitReason::MonitorPeriod => "the monitor period of the new tasks",
@@ -176,11 +176,11 @@ fn describe_wait_reason(why: WaitReason) -> &'static str {
 
 /// Limits the list to a readable length.
 fn truncate_waits(mut waits: Vec<Wait>) -> Vec<Wait> {
-    let more = waits.len().saturating_sub(WAITS_MAX);
-    if more > 1 {
+    let omitted = waits.len().saturating_sub(WAITS_MAX);
+    if omitted > 1 {
         waits.truncate(WAITS_MAX);
         waits.push(Wait {
-            subject: format!("{more} more"),
+            subject: format!("{omitted} more"),
             condition: "conditions not listed here".into(),
             since: None,
             next: None,

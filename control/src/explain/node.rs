@@ -12,12 +12,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Explainer<'_> {
-    pub(super) fn explain_node(&self, node: &Arc<Node>, whole: &State) -> Explanation {
+    pub(super) fn explain_node(&self, node: &Arc<Node>, full_state: &State) -> Explanation {
         let (name, id) = (node.hostname.clone(), node.id.to_string());
         let live: Vec<&Arc<Task>> = self.state.tasks_on(node.id).filter(|task| task.is_live()).collect();
-        let all: Vec<&Arc<Task>> = whole.tasks_on(node.id).filter(|task| task.is_live()).collect();
+        let all_tasks: Vec<&Arc<Task>> = full_state.tasks_on(node.id).filter(|task| task.is_live()).collect();
         let mut explanation =
-            Explanation { id, name, summary: summarize(node, all.len()), ..Explanation::default() };
+            Explanation { id, name, summary: summarize(node, all_tasks.len()), ..Explanation::default() };
         if node.status == NodeStatus::Down && !node.description.shutting_down {
             explanation.summary = self.describe_node_loss(&live);
         }
@@ -28,14 +28,14 @@ impl Explainer<'_> {
         if let Some(last) = self.heartbeats.last_heartbeat_at(node.id) {
             explanation.facts.push(("Heard", format!("{:.1} s ago", self.now.since(last).as_secs_f32())));
         }
-        explanation.facts.push(("Reserved", format_reservations(node, &all)));
+        explanation.facts.push(("Reserved", format_reservations(node, &all_tasks)));
         let mut services: BTreeMap<&str, u32> = BTreeMap::new();
         for task in live.iter().filter(|task| task.is_wanted()) {
             *services.entry(&task.service_name).or_default() += 1;
         }
         let mut runs: Vec<String> = services.iter().map(|(name, count)| format!("{name} ×{count}")).collect();
-        if all.len() > live.len() {
-            runs.push(format!("{} in other namespaces", all.len() - live.len()));
+        if all_tasks.len() > live.len() {
+            runs.push(format!("{} in other namespaces", all_tasks.len() - live.len()));
         }
         explanation.facts.push(("Tasks", if runs.is_empty() { "none".into() } else { runs.join(", ") }));
         for condition in conditions::active_conditions(self.state, node) {
@@ -58,13 +58,13 @@ impl Explainer<'_> {
 
     /// Summarizes what happens to the tasks of a node that is down.
     fn describe_node_loss(&self, live: &[&Arc<Task>]) -> String {
-        let (own, others): (Vec<&Arc<Task>>, Vec<_>) =
+        let (global_tasks, replicated_tasks): (Vec<&Arc<Task>>, Vec<_>) =
             live.iter().partition(|task| task.slot.node().is_some());
-        let waiting = others.iter().filter(|task| self.lost_node_advice(task).is_some()).count();
+        let waiting = replicated_tasks.iter().filter(|task| self.lost_node_advice(task).is_some()).count();
         let parts = [
             (waiting, "waiting for it"),
-            (others.len() - waiting, "rescheduled or about to be"),
-            (own.len(), "global and not rescheduled"),
+            (replicated_tasks.len() - waiting, "rescheduled or about to be"),
+            (global_tasks.len(), "global and not rescheduled"),
         ];
         let parts = parts.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| match count {
             1 => format!("; 1 task is {what}"),
@@ -75,16 +75,17 @@ impl Explainer<'_> {
 
     fn node_waits(&self, node: &Arc<Node>, live: &[&Arc<Task>]) -> Vec<Wait> {
         let mut waits = Vec::new();
-        let who = node.hostname.clone();
+        let hostname = node.hostname.clone();
         if node.status == NodeStatus::Suspect {
-            let until = self.waits_for_subject(WaitSubject::Node(node.id)).find_map(|hold| hold.until);
-            let why = self
+            let until =
+                self.waits_for_subject(WaitSubject::Node(node.id)).find_map(|recorded| recorded.until);
+            let pause_note = self
                 .rescheduling_pause_reason()
                 .map_or(String::new(), |rescheduling_pause| format!("; {rescheduling_pause}"));
-            let what = format!("a heartbeat, or its tasks will be rescheduled{why}");
+            let waiting_for = format!("a heartbeat, or its tasks will be rescheduled{pause_note}");
             waits.push(Wait {
-                subject: who.clone(),
-                condition: what,
+                subject: hostname.clone(),
+                condition: waiting_for,
                 since: Some(node.status_since),
                 next: until,
             });
@@ -96,7 +97,7 @@ impl Explainer<'_> {
         let mut live = live.to_vec();
         live.sort_by_key(|task| self.lost_node_advice(task).is_none());
         for task in live {
-            let mut found = if task.is_wanted() && self.lost_node_advice(task).is_none() {
+            let mut task_waits = if task.is_wanted() && self.lost_node_advice(task).is_none() {
                 Vec::new()
             } else {
                 self.task_waits(task)
@@ -105,22 +106,22 @@ impl Explainer<'_> {
                 other.slot == task.slot && other.meta.number > task.meta.number && other.is_live()
             });
             if let Some(successor) = successor {
-                let mut of = self.task_waits(successor);
-                of.iter_mut().for_each(|wait| {
+                let mut successor_waits = self.task_waits(successor);
+                successor_waits.iter_mut().for_each(|wait| {
                     wait.condition = format!("its replacement, which is waiting for {}", wait.condition)
                 });
-                found.extend(of);
+                task_waits.extend(successor_waits);
             }
-            if found.is_empty() {
+            if task_waits.is_empty() {
                 let subject = WaitSubject::Slot(task.service, task.slot);
-                found.extend(self.waits_for_subject(subject).map(|hold| Wait {
+                task_waits.extend(self.waits_for_subject(subject).map(|recorded| Wait {
                     subject: task.name(),
-                    condition: describe_wait_reason(hold.reason).into(),
+                    condition: describe_wait_reason(recorded.reason).into(),
                     since: Some(node.meta.updated_at),
-                    next: hold.until,
+                    next: recorded.until,
                 }));
             }
-            waits.extend(found);
+            waits.extend(task_waits);
         }
         waits
     }
@@ -128,10 +129,10 @@ impl Explainer<'_> {
 
 fn summarize(node: &Node, live: usize) -> String {
     let tasks = if live == 1 { "1 task".into() } else { format!("{live} tasks") };
-    let are = if live == 1 { "is" } else { "are" };
+    let verb = if live == 1 { "is" } else { "are" };
     match (node.status, node.availability) {
         (NodeStatus::Ready, _) if node.description.shutting_down => {
-            format!("is shutting down; {tasks} {are} still on it")
+            format!("is shutting down; {tasks} {verb} still on it")
         }
         (NodeStatus::Down, _) if node.description.shutting_down => "has shut down".into(),
         (NodeStatus::Ready, Availability::Active) if node.has_disk_pressure() => {
@@ -142,7 +143,7 @@ fn summarize(node: &Node, live: usize) -> String {
             format!("is paused; it keeps its {tasks} but accepts no new ones")
         }
         (NodeStatus::Ready, Availability::Drain) if live == 0 => "is drained and empty".into(),
-        (NodeStatus::Ready, Availability::Drain) => format!("is being drained; {tasks} {are} still on it"),
+        (NodeStatus::Ready, Availability::Drain) => format!("is being drained; {tasks} {verb} still on it"),
         (NodeStatus::Unknown, _) => "has joined but has not sent a heartbeat yet".into(),
         (NodeStatus::Suspect, _) => format!("is not responding; no new connections are sent to its {tasks}"),
         (NodeStatus::Down, _) => "is down".into(),
@@ -174,7 +175,8 @@ fn unschedulable_reasons(node: &Node) -> Vec<String> {
 }
 
 fn format_reservations(node: &Node, live: &[&Arc<Task>]) -> String {
-    let sum = |of: fn(&Task) -> u64| live.iter().map(|task| of(task)).fold(0u64, u64::saturating_add);
+    let sum =
+        |amount_of: fn(&Task) -> u64| live.iter().map(|task| amount_of(task)).fold(0u64, u64::saturating_add);
     let cpus = sum(|task| task.spec.total_reservations().nano_cpus);
     let memory = sum(|task| task.spec.total_reservations().memory_bytes);
     let capacity = node.description.capacity;
@@ -191,15 +193,15 @@ fn history_entry(
     node: &Node,
     at: crate::time::Timestamp,
     index: u64,
-    what: String,
-    why: &str,
+    description: String,
+    reason: &str,
 ) -> HistoryEntry {
     HistoryEntry {
         at,
         index,
         subject: node.hostname.clone(),
-        event: what,
+        event: description,
         author: "managers".into(),
-        reason: why.to_owned(),
+        reason: reason.to_owned(),
     }
 }

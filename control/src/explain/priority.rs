@@ -14,8 +14,8 @@ impl Explainer<'_> {
         let Some(spec) = self.state.service(service).map(|service| &service.spec) else { return Vec::new() };
         let tasks = || self.state.tasks_of(service).filter(|task| slot.is_none_or(|slot| slot == task.slot));
         let (priority, mut facts) = (spec.priority(), Vec::new());
-        let waits = tasks().any(|task| task.observed == Observed::Pending);
-        if waits && self.state.services().any(|other| other.spec.priority() > priority) {
+        let has_pending = tasks().any(|task| task.observed == Observed::Pending);
+        if has_pending && self.state.services().any(|other| other.spec.priority() > priority) {
             facts.push((
                 "Priority",
                 format!("{priority}; it cannot preempt tasks with the same or a higher priority"),

@@ -36,8 +36,9 @@ impl Explainer<'_> {
             }
         }
         let blocked = rollout::dependency_failure(self.state, service, self.now);
-        for why in blocked.into_iter().chain(unschedulable::global_service_reasons(self.state, service.id)) {
-            explanation.facts.push(("Trouble", why));
+        for reason in blocked.into_iter().chain(unschedulable::global_service_reasons(self.state, service.id))
+        {
+            explanation.facts.push(("Trouble", reason));
         }
         let mut tasks = self.state.tasks_of(service.id);
         if let Some(warning) = tasks.find_map(|task| Some(format!("{} {}", task.name(), task.warning()?))) {
@@ -82,36 +83,37 @@ impl Explainer<'_> {
     fn service_waits(&self, service: &Arc<Service>) -> Vec<Wait> {
         let mut waits = Vec::new();
         let until = rollout::deadline(service).filter(|until| *until > self.now);
-        for what in describe_unmet(self.state, service) {
-            let (who, since) = match service.held {
+        for waiting_for in describe_unmet(self.state, service) {
+            let (subject, since) = match service.held {
                 true => (service.spec.name.clone(), Some(service.meta.created_at)),
                 false => ("the update".into(), Some(service.rollout.at)),
             };
-            waits.push(Wait { subject: who, condition: what, since, next: until });
+            waits.push(Wait { subject, condition: waiting_for, since, next: until });
         }
         let status = service.update_status.as_ref();
         if let Some(status) = status.filter(|status| status.state.is_paused()) {
-            let what = "`rswarm service resume`, `rswarm service rollback` or another update".to_owned();
-            let since = self.service_history(service).last().map_or(status.started_at, |past| past.at);
+            let waiting_for =
+                "`rswarm service resume`, `rswarm service rollback` or another update".to_owned();
+            let since = self.service_history(service).last().map_or(status.started_at, |entry| entry.at);
             waits.push(Wait {
                 subject: "the update".into(),
-                condition: what,
+                condition: waiting_for,
                 since: Some(since),
                 next: None,
             });
         }
-        for hold in self.waits_for_subject(WaitSubject::Service(service.id)) {
-            let who = match hold.reason {
+        for recorded in self.waits_for_subject(WaitSubject::Service(service.id)) {
+            let subject = match recorded.reason {
                 WaitReason::Deadline => "the update (deadline)",
                 WaitReason::SlotOrder => "the next slot",
                 _ => "the update",
             };
             let since = status.map(|status| status.since);
             waits.push(Wait {
-                subject: who.into(),
-                condition: describe_wait_reason(hold.reason).into(),
+                subject: subject.into(),
+                condition: describe_wait_reason(recorded.reason).into(),
                 since,
-                next: hold.until,
+                next: recorded.until,
             });
         }
         let mut slots: Vec<_> = open_slots(self.state, service.id).into_iter().collect();
@@ -120,22 +122,23 @@ impl Explainer<'_> {
             !tasks.iter().any(|task| task.is_live() && self.state.keeps_slot(task))
         });
         for (slot, tasks) in slots {
-            let found = match tasks.iter().rfind(|task| task.is_live() && task.is_wanted()).or(tasks.last()) {
-                Some(task) => self.task_waits(task),
-                None => Vec::new(),
-            };
-            if found.is_empty() {
-                let who = format!("{}.{slot}", service.spec.name);
-                let holds = self.waits_for_subject(WaitSubject::Slot(service.id, slot));
+            let task_waits =
+                match tasks.iter().rfind(|task| task.is_live() && task.is_wanted()).or(tasks.last()) {
+                    Some(task) => self.task_waits(task),
+                    None => Vec::new(),
+                };
+            if task_waits.is_empty() {
+                let subject = format!("{}.{slot}", service.spec.name);
+                let slot_waits = self.waits_for_subject(WaitSubject::Slot(service.id, slot));
                 let since = status.map(|status| status.since);
-                waits.extend(holds.map(|hold| Wait {
-                    subject: who.clone(),
-                    condition: describe_wait_reason(hold.reason).into(),
+                waits.extend(slot_waits.map(|recorded| Wait {
+                    subject: subject.clone(),
+                    condition: describe_wait_reason(recorded.reason).into(),
                     since,
-                    next: hold.until,
+                    next: recorded.until,
                 }));
             }
-            waits.extend(found);
+            waits.extend(task_waits);
             // Tasks that are being replaced, and why they have not stopped yet.
             for task in
                 tasks.iter().filter(|task| task.is_live() && !self.is_replaced(task) && !task.is_wanted())
@@ -147,18 +150,20 @@ impl Explainer<'_> {
     }
 
     fn service_history(&self, service: &Arc<Service>) -> Vec<HistoryEntry> {
-        let revision = |number: u64, at, by: &str| HistoryEntry {
+        let revision = |number: u64, at, author: &str| HistoryEntry {
             at,
             index: 0,
             subject: service.spec.name.clone(),
             event: format!("revision {number}"),
-            author: if by.is_empty() { "somebody".into() } else { by.into() },
+            author: if author.is_empty() { "somebody".into() } else { author.into() },
             reason: String::new(),
         };
-        let former =
-            service.previous.iter().map(|former| revision(former.number, former.since, &former.author));
-        let mut past: Vec<HistoryEntry> = former.collect();
-        past.push(revision(service.revision, service.spec_since, &service.author));
+        let previous = service
+            .previous
+            .iter()
+            .map(|previous| revision(previous.number, previous.since, &previous.author));
+        let mut history: Vec<HistoryEntry> = previous.collect();
+        history.push(revision(service.revision, service.spec_since, &service.author));
         if let Some(status) = &service.update_status {
             let latest = HistoryEntry {
                 at: status.completed_at.unwrap_or(service.meta.updated_at),
@@ -168,9 +173,9 @@ impl Explainer<'_> {
                 author: "managers".into(),
                 reason: status.message.clone(),
             };
-            past.push(latest);
+            history.push(latest);
         }
-        past
+        history
     }
 }
 

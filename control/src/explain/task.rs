@@ -46,10 +46,10 @@ impl Explainer<'_> {
         }
         explanation.facts.extend(self.lost_node_advice(task).map(|advice| ("What to do", advice)));
         if is_unscheduled(task) {
-            let refusals = scheduler::filter_failures(self.state, self.now, task);
-            if let Some(refusals) = refusals {
-                explanation.node_rejections = refusals.reason_counts();
-                explanation.closest_node = refusals.describe_closest_node().to_owned();
+            let rejections = scheduler::filter_failures(self.state, self.now, task);
+            if let Some(rejections) = rejections {
+                explanation.node_rejections = rejections.reason_counts();
+                explanation.closest_node = rejections.describe_closest_node().to_owned();
             }
         }
         if let Some(node) = task.node.filter(|_| task.is_live()) {
@@ -91,9 +91,13 @@ impl Explainer<'_> {
 
     /// The user's options for a task that keeps its slot on a lost node.
     pub(super) fn lost_node_advice(&self, task: &Task) -> Option<String> {
-        let waits =
+        let waits_for_node =
             task.is_live() && task.is_wanted() && self.state.node_loss_policy(task) == OnNodeLoss::Wait;
-        let node = &self.state.node_of_task(task).filter(|_| waits && self.state.keeps_slot(task))?.hostname;
+        let node = &self
+            .state
+            .node_of_task(task)
+            .filter(|_| waits_for_node && self.state.keeps_slot(task))?
+            .hostname;
         let result = if self.volumes(task).is_empty() { "" } else { " without its data" };
         let volumes = volume_use::required_volumes(self.state, task).into_iter();
         let restore: String = volumes.map(|volume| self.state.restore_hint(&volume.name)).collect();
@@ -140,9 +144,9 @@ impl Explainer<'_> {
 
     /// What a task is currently waiting for.
     pub(super) fn task_waits(&self, task: &Arc<Task>) -> Vec<Wait> {
-        let wait = |what: String, since: Timestamp, next: Option<Timestamp>| Wait {
+        let wait = |waiting_for: String, since: Timestamp, next: Option<Timestamp>| Wait {
             subject: task.name(),
-            condition: what,
+            condition: waiting_for,
             since: Some(since),
             next,
         };
@@ -156,12 +160,13 @@ impl Explainer<'_> {
             return waits;
         }
         if let Some(node) = node.filter(|node| node.status != NodeStatus::Ready) {
-            let held = self.waits_for_subject(WaitSubject::Node(node.id)).find_map(|hold| hold.until);
-            let why = self
+            let wait_until =
+                self.waits_for_subject(WaitSubject::Node(node.id)).find_map(|recorded| recorded.until);
+            let pause_note = self
                 .rescheduling_pause_reason()
                 .map_or(String::new(), |rescheduling_pause| format!("; {rescheduling_pause}"));
-            let what = match node.status {
-                NodeStatus::Suspect => format!("a heartbeat from {}{why}", node.hostname),
+            let waiting_for = match node.status {
+                NodeStatus::Suspect => format!("a heartbeat from {}{pause_note}", node.hostname),
                 _ if self.lost_node_advice(task).is_none() => format!("{} to come back", node.hostname),
                 _ => match self.volumes(task).as_str() {
                     "" => format!("{} to come back; the task is not rescheduled", node.hostname),
@@ -170,7 +175,7 @@ impl Explainer<'_> {
                     }
                 },
             };
-            waits.push(wait(what, node.status_since, held));
+            waits.push(wait(waiting_for, node.status_since, wait_until));
         }
         if !task.is_wanted() {
             let grace = task.spec.stop_grace().unwrap_or_default().as_secs();
@@ -180,7 +185,7 @@ impl Explainer<'_> {
         }
         match task.observed {
             Observed::New | Observed::Pending => {
-                let what = match task.note.as_str() {
+                let waiting_for = match task.note.as_str() {
                     "" => "a node".to_owned(),
                     note if crate::quota::is_held(task) => format!("quota: {note}"),
                     note if task.observed == Observed::New => format!("IP addresses: {note}"),
@@ -190,33 +195,33 @@ impl Explainer<'_> {
                             format!("a {rest}")
                         }),
                 };
-                waits.push(wait(what, since, None));
+                waits.push(wait(waiting_for, since, None));
             }
             Observed::Assigned => waits.push(wait("its node to accept it".into(), since, None)),
             Observed::Accepted | Observed::Preparing => {
-                let what = match task.status.message.as_str() {
+                let waiting_for = match task.status.message.as_str() {
                     "" => "its image and file systems".to_owned(),
                     message => task.reason_detail(TaskReason::Blocked).unwrap_or(message).to_owned(),
                 };
-                waits.push(wait(what, since, None));
+                waits.push(wait(waiting_for, since, None));
             }
             _ if task.reason() == Some(TaskReason::Restarting) => {
-                let what = format!(
+                let waiting_for = format!(
                     "the restart of container {}",
                     task.reason_detail(TaskReason::Restarting).unwrap_or_default()
                 );
-                waits.push(wait(what, task.status.last_restart_at.unwrap_or(since), None));
+                waits.push(wait(waiting_for, task.status.last_restart_at.unwrap_or(since), None));
             }
             _ if task.reason() == Some(TaskReason::Initializing) => {
                 let name = task.reason_detail(TaskReason::Initializing).unwrap_or_default();
                 waits.push(wait(format!("init container {name} to complete"), since, None));
             }
             Observed::Starting => {
-                let what = match task.status.message.as_str() {
+                let waiting_for = match task.status.message.as_str() {
                     "" => "its container to start and pass its health check, if it has one".to_owned(),
                     message => task.reason_detail(TaskReason::Blocked).unwrap_or(message).to_owned(),
                 };
-                waits.push(wait(what, since, None));
+                waits.push(wait(waiting_for, since, None));
             }
             Observed::Running if task.reason() == Some(TaskReason::UpdateRejected) => {
                 waits.push(wait(format!("updated limits or files: it {}", task.status.error), since, None));
@@ -226,14 +231,15 @@ impl Explainer<'_> {
         if task.desired == Desired::Ready {
             waits.extend(self.start_delay(task));
         }
-        for hold in self.waits_for_subject(WaitSubject::Slot(task.service, task.slot)) {
+        for recorded in self.waits_for_subject(WaitSubject::Slot(task.service, task.slot)) {
             // The task's own restart delay is already listed.
-            if task.desired != Desired::Ready || hold.until != Some(task.start_at) {
+            if task.desired != Desired::Ready || recorded.until != Some(task.start_at) {
                 let update =
                     self.state.service(task.service).and_then(|service| service.update_status.as_ref());
-                let requested_at =
-                    update.filter(|_| hold.reason == WaitReason::Turn).map_or(since, |status| status.since);
-                waits.push(wait(describe_wait_reason(hold.reason).into(), requested_at, hold.until));
+                let requested_at = update
+                    .filter(|_| recorded.reason == WaitReason::Turn)
+                    .map_or(since, |status| status.since);
+                waits.push(wait(describe_wait_reason(recorded.reason).into(), requested_at, recorded.until));
             }
         }
         waits
@@ -241,9 +247,9 @@ impl Explainer<'_> {
 
     /// The reason why a prepared task does not start yet.
     fn start_delay(&self, task: &Arc<Task>) -> Option<Wait> {
-        let wait = |what, next| Wait {
+        let wait = |waiting_for, next| Wait {
             subject: task.name(),
-            condition: what,
+            condition: waiting_for,
             since: Some(task.meta.created_at),
             next,
         };
@@ -265,8 +271,8 @@ impl Explainer<'_> {
                 && !self.state.is_lost(other)
         })?;
         let node = holder.node.map(|node| self.hostname(node)).unwrap_or_default();
-        let what = if overlaps && holder.is_wanted() { "be replaced" } else { "stop" };
-        Some(wait(format!("task {} on {node} to {what}", holder.id), None))
+        let waiting_for = if overlaps && holder.is_wanted() { "be replaced" } else { "stop" };
+        Some(wait(format!("task {} on {node} to {waiting_for}", holder.id), None))
     }
 
     /// What a slot is waiting for after its last task has exited.
@@ -275,9 +281,9 @@ impl Explainer<'_> {
         if slot.iter().any(|other| other.meta.number > task.meta.number) {
             return Vec::new();
         }
-        let wait = |what: String, next| Wait {
+        let wait = |waiting_for: String, next| Wait {
             subject: task.name(),
-            condition: what,
+            condition: waiting_for,
             since: Some(task.status.at),
             next,
         };
@@ -285,26 +291,28 @@ impl Explainer<'_> {
         slot.sort_by_key(|task| task.meta.number);
         let service = self.state.service(task.service);
         if service.is_some_and(|service| will_not_restart(service, &slot)) {
-            let what = "a service update: its restart policy allows no more attempts";
-            return vec![wait(what.into(), None)];
+            let waiting_for = "a service update: its restart policy allows no more attempts";
+            return vec![wait(waiting_for.into(), None)];
         }
-        let holds = self.waits_for_subject(WaitSubject::Slot(task.service, task.slot));
-        holds.map(|hold| wait(describe_wait_reason(hold.reason).into(), hold.until)).collect()
+        let slot_waits = self.waits_for_subject(WaitSubject::Slot(task.service, task.slot));
+        slot_waits
+            .map(|recorded| wait(describe_wait_reason(recorded.reason).into(), recorded.until))
+            .collect()
     }
 
     fn task_history(&self, task: &Task) -> Vec<HistoryEntry> {
-        let mut past = Vec::new();
+        let mut history = Vec::new();
         let before = self.slot_siblings(task).filter(|other| other.meta.number < task.meta.number);
         if let Some(before) = before.max_by_key(|other| other.meta.number) {
             let last = before.history.iter().rev().find(|step| matches!(step.to, Step::Observed(_)));
-            past.extend(last.map(|last| self.transition_entry(before, last)));
+            history.extend(last.map(|last| self.transition_entry(before, last)));
         }
-        past.extend(task.history.iter().map(|step| self.transition_entry(task, step)));
-        past
+        history.extend(task.history.iter().map(|step| self.transition_entry(task, step)));
+        history
     }
 
     fn transition_entry(&self, task: &Task, step: &crate::model::Transition) -> HistoryEntry {
-        let what = match step.to {
+        let description = match step.to {
             Step::Observed(Observed::New) => "created".into(),
             Step::Observed(Observed::Assigned) => {
                 let node = task.node.map(|node| self.hostname(node)).unwrap_or_default();
@@ -314,12 +322,12 @@ impl Explainer<'_> {
             Step::Desired(Desired::Running) => "start requested".into(),
             Step::Desired(desired) => format!("desired state set to {desired}"),
         };
-        let by = match (step.by, task.node) {
+        let actor = match (step.by, task.node) {
             (Actor::Node, Some(node)) => self.hostname(node),
             (Actor::Node, None) | (Actor::Managers, _) => "managers".into(),
         };
-        let (at, index, subject, why) = (step.at, step.index, task.id.to_string(), step.why.to_string());
-        HistoryEntry { at, index, subject, event: what, author: by, reason: why }
+        let (at, index, subject, reason) = (step.at, step.index, task.id.to_string(), step.why.to_string());
+        HistoryEntry { at, index, subject, event: description, author: actor, reason }
     }
 }
 

@@ -104,18 +104,18 @@ impl<'a> Guard<'a> {
         })
     }
 
-    /// Checks that no service that `uses` an object can do more than the caller may.
+    /// Checks that no service that `is_user` an object can do more than the caller may.
     pub(super) fn check_users(
         &self,
         kind: &str,
         name: &str,
-        uses: impl Fn(&TaskSpec) -> bool,
+        is_user: impl Fn(&TaskSpec) -> bool,
     ) -> Result<(), Rejection> {
         if self.caller.is_cluster_admin() {
             return Ok(());
         }
         let mut protected = self.protected.get_or_init(|| self.find_protected()).iter();
-        let Some(user) = protected.find(|it| namespace_of(it.name) == namespace_of(name) && uses(it.task))
+        let Some(user) = protected.find(|it| namespace_of(it.name) == namespace_of(name) && is_user(it.task))
         else {
             return Ok(());
         };

@@ -68,21 +68,21 @@ pub fn raises_priority(ulimit: &str) -> bool {
 pub(super) fn of_service(state: &State, spec: &ServiceSpec) -> Vec<Setting> {
     let ports = spec.endpoint.ports.iter().filter_map(|port| port.published);
     let reserved = ports.filter(|port| is_reserved_port(state, *port));
-    let mut found = of_task(&spec.task);
-    found.extend(reserved.map(|port| Setting::new(HostAccess::HostPort, "the published port", port)));
-    found
+    let mut settings = of_task(&spec.task);
+    settings.extend(reserved.map(|port| Setting::new(HostAccess::HostPort, "the published port", port)));
+    settings
 }
 
 pub(super) fn of_task(task: &TaskSpec) -> Vec<Setting> {
-    let mut found = Vec::new();
+    let mut settings = Vec::new();
     for container in &task.containers {
-        found.extend(container.mounts.iter().filter_map(|mount| of_mount(container, mount)));
-        found.extend(of_options(&container.options));
-        found.extend(of_container(container));
+        settings.extend(container.mounts.iter().filter_map(|mount| of_mount(container, mount)));
+        settings.extend(of_options(&container.options));
+        settings.extend(of_container(container));
     }
     let tolerations = task.placement.tolerations.iter();
-    found.extend(tolerations.map(|it| Setting::new(HostAccess::Toleration, "the toleration", it)));
-    found
+    settings.extend(tolerations.map(|it| Setting::new(HostAccess::Toleration, "the toleration", it)));
+    settings
 }
 
 fn of_mount(container: &ContainerSpec, mount: &Mount) -> Option<Setting> {

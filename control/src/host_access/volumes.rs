@@ -46,8 +46,9 @@ pub(super) fn names(task: &TaskSpec) -> impl Iterator<Item = &str> {
 
 /// A volume that a container mounts by name alone, and that has driver options on some node.
 pub(super) fn find_undeclared(state: &State, container: &ContainerSpec) -> Option<Setting> {
-    let mut plain = container.mounts.iter().filter_map(named).filter(|(_, spec)| spec.options.is_empty());
-    let copy = plain.find_map(|(name, _)| {
+    let mut plain_volumes =
+        container.mounts.iter().filter_map(named).filter(|(_, spec)| spec.options.is_empty());
+    let copy = plain_volumes.find_map(|(name, _)| {
         let mut copies = state.volume_reports().flat_map(|report| &report.copies);
         copies.find(|copy| copy.has_options && may_be_equal(name, &copy.name))
     })?;
@@ -65,12 +66,13 @@ pub(super) fn may_be_equal(one: &str, other: &str) -> bool {
         Some((name.split_once("{{")?.0, name.rsplit_once("}}")?.1))
     }
     let (one, other) = (QualifiedName::parse(one), QualifiedName::parse(other));
-    let fits = |name: &str, (start, end): (&str, &str)| name.starts_with(start) && name.ends_with(end);
+    let matches_pattern =
+        |name: &str, (start, end): (&str, &str)| name.starts_with(start) && name.ends_with(end);
     one.namespace == other.namespace
         && match (ends(one.local), ends(other.local)) {
             (None, None) => one == other,
-            (Some(pattern), None) => fits(other.local, pattern),
-            (None, Some(pattern)) => fits(one.local, pattern),
+            (Some(pattern), None) => matches_pattern(other.local, pattern),
+            (None, Some(pattern)) => matches_pattern(one.local, pattern),
             (Some(a), Some(b)) => {
                 (a.0.starts_with(b.0) || b.0.starts_with(a.0)) && (a.1.ends_with(b.1) || b.1.ends_with(a.1))
             }

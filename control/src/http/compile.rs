@@ -19,10 +19,10 @@ pub struct RouteCandidate<'a> {
 }
 
 /// The routes of each service, in the same order.
-pub fn compile_routes(all: &[RouteCandidate<'_>]) -> Vec<LabelRoutes> {
+pub fn compile_routes(candidates: &[RouteCandidate<'_>]) -> Vec<LabelRoutes> {
     let mut members: BTreeMap<&str, Vec<RouteCandidate<'_>>> =
         BTreeMap::from([(DEFAULT_NAMESPACE, Vec::new())]);
-    for candidate in all {
+    for candidate in candidates {
         members.entry(namespace_of(candidate.name)).or_default().push(*candidate);
     }
     let mut shared: BTreeMap<&str, Definitions> = members
@@ -31,26 +31,26 @@ pub fn compile_routes(all: &[RouteCandidate<'_>]) -> Vec<LabelRoutes> {
             (*namespace, labels::shared_middlewares(members.iter().map(|it| &it.source.labels)))
         })
         .collect();
-    let settings = all.iter().find_map(|it| it.source.settings.labels.as_ref());
+    let settings = candidates.iter().find_map(|it| it.source.settings.labels.as_ref());
     let defaults = settings
         .map(|it| labels::select_middlewares(&it.default_middlewares, &shared[DEFAULT_NAMESPACE]))
         .unwrap_or_default();
     shared.values_mut().for_each(|definitions| definitions.extend(defaults.clone()));
     let mut readings: Vec<LabelRoutes> =
-        all.iter().map(|it| read(it, &shared[namespace_of(it.name)])).collect();
-    let steps = |reading: &LabelRoutes| {
-        reading.routes.iter().flat_map(|route| &route.middlewares).any(is_forward_auth)
+        candidates.iter().map(|it| read(it, &shared[namespace_of(it.name)])).collect();
+    let steps = |label_routes: &LabelRoutes| {
+        label_routes.routes.iter().flat_map(|route| &route.middlewares).any(is_forward_auth)
     };
     if !readings.iter().any(steps) {
         return readings;
     }
-    let routes = all.iter().zip(&readings).flat_map(|(service, reading)| {
-        let usable = reading.routes.iter().filter(|route| forwards_unchanged(route));
+    let routes = candidates.iter().zip(&readings).flat_map(|(service, label_routes)| {
+        let usable = label_routes.routes.iter().filter(|route| forwards_unchanged(route));
         usable.map(|route| (route, (service.name, route.target)))
     });
     let public = Router::new(routes);
-    for (user, reading) in all.iter().zip(&mut readings) {
-        for middleware in reading.routes.iter_mut().flat_map(|route| &mut route.middlewares) {
+    for (user, label_routes) in candidates.iter().zip(&mut readings) {
+        for middleware in label_routes.routes.iter_mut().flat_map(|route| &mut route.middlewares) {
             let Middleware::ForwardAuth(auth) = middleware else { continue };
             let is_default = defaults.values().any(|it| it.authorizes_at(&auth.address));
             let namespace = if is_default { DEFAULT_NAMESPACE } else { namespace_of(user.name) };
@@ -66,18 +66,20 @@ pub fn compile_routes(all: &[RouteCandidate<'_>]) -> Vec<LabelRoutes> {
 
 /// The container ports to which gateways connect, by the name of their service.
 pub fn target_ports<'a>(
-    all: impl IntoIterator<Item = (&'a str, &'a [Route])>,
+    services: impl IntoIterator<Item = (&'a str, &'a [Route])>,
 ) -> BTreeMap<&'a str, BTreeSet<u16>> {
     let mut ports: BTreeMap<&str, BTreeSet<u16>> = BTreeMap::new();
-    for (name, route) in all.into_iter().flat_map(|(name, routes)| routes.iter().map(move |it| (name, it))) {
+    for (name, route) in
+        services.into_iter().flat_map(|(name, routes)| routes.iter().map(move |it| (name, it)))
+    {
         let auth_servers = route.middlewares.iter().filter_map(|middleware| match middleware {
             Middleware::ForwardAuth(auth) => {
                 auth.upstream.as_ref().map(|(name, it)| (name.as_str(), it.port))
             }
             _ => None,
         });
-        let own = route.reaches_tasks().then_some((name, route.target.port));
-        for (name, port) in auth_servers.chain(own).filter(|(_, port)| *port != 0) {
+        let direct_target = route.reaches_tasks().then_some((name, route.target.port));
+        for (name, port) in auth_servers.chain(direct_target).filter(|(_, port)| *port != 0) {
             ports.entry(name).or_default().insert(port);
         }
     }
@@ -86,13 +88,13 @@ pub fn target_ports<'a>(
 
 fn read(candidate: &RouteCandidate<'_>, shared: &Definitions) -> LabelRoutes {
     let HttpSource { routes, labels, settings, port, .. } = candidate.source;
-    let known = [*port, candidate.exposed_port].into_iter().filter(|port| *port != 0);
-    let default_port = known.min_by_key(|port| (*port != 80, *port)).unwrap_or_default();
+    let known_ports = [*port, candidate.exposed_port].into_iter().filter(|port| *port != 0);
+    let default_port = known_ports.min_by_key(|port| (*port != 80, *port)).unwrap_or_default();
     let context =
         Context { service: local_name(candidate.name), settings: settings.labels.as_ref(), default_port };
-    let mut reading = labels::read(labels, &context, shared);
-    reading.routes.splice(..0, routes.iter().filter_map(|route| route.route_or_blocked()));
-    for route in &mut reading.routes {
+    let mut label_routes = labels::read(labels, &context, shared);
+    label_routes.routes.splice(..0, routes.iter().filter_map(|route| route.route_or_blocked()));
+    for route in &mut label_routes.routes {
         let files = route.middlewares.iter_mut().filter_map(|middleware| match middleware {
             Middleware::BasicAuth(auth) => auth.secret.as_mut(),
             Middleware::Maintenance(page) => page.config.as_mut(),
@@ -105,7 +107,7 @@ fn read(candidate: &RouteCandidate<'_>, shared: &Definitions) -> LabelRoutes {
         route.timeouts.response = route.timeouts.response.or(settings.response_timeout);
         route.timeouts.idle = route.timeouts.idle.or(settings.idle_timeout);
     }
-    reading
+    label_routes
 }
 
 fn is_forward_auth(middleware: &Middleware) -> bool {
@@ -118,12 +120,12 @@ fn forwards_unchanged(route: &Route) -> bool {
 }
 
 /// Resolves a forward auth URL to a service. `user` is the service that uses the middleware. The URL's host can be:
-/// a service in the stack of `user` or among `all`; a DNS name on a network of `user` or of the service that defines
+/// a service in the stack of `user` or among `candidates`; a DNS name on a network of `user` or of the service that defines
 /// the middleware; or the host of a route.
 fn resolve<'a>(
     auth: &ForwardAuth,
     user: Option<&RouteCandidate<'a>>,
-    all: &[RouteCandidate<'a>],
+    candidates: &[RouteCandidate<'a>],
     public: &Router<(&'a str, Target)>,
 ) -> Result<(&'a str, Target), String> {
     let unresolved = || format!("{} is neither a service on its networks nor a route", auth.address);
@@ -134,8 +136,8 @@ fn resolve<'a>(
     let defines = |it: &&RouteCandidate<'_>| {
         labels::forward_auth_urls(&it.source.labels).any(|url| url == auth.address)
     };
-    for client in user.into_iter().chain(all.iter().filter(defines)) {
-        match resolve_service_name(&host, client, all)[..] {
+    for client in user.into_iter().chain(candidates.iter().filter(defines)) {
+        match resolve_service_name(&host, client, candidates)[..] {
             [] => {}
             [name] => return Ok((name, Target { port, protocol: default.1, keeps_host: true })),
             [one, other, ..] => return Err(format!("{host} is a name of both {one} and {other}")),
@@ -144,7 +146,8 @@ fn resolve<'a>(
     let path = address::path(path.split('?').next().unwrap_or(path)).map_err(|_| unresolved())?;
     let route = [is_tls, true].into_iter().find_map(|tls| public.find(&Request::get(tls, &host, &path)));
     // A catch-all route must not authorize requests in place of a service that is missing.
-    let is_named = |name: &str| all.iter().any(|it| it.name == name && has_route_for_host(it.source, &host));
+    let is_named =
+        |name: &str| candidates.iter().any(|it| it.name == name && has_route_for_host(it.source, &host));
     route.copied().filter(|(name, _)| port == default.0 && is_named(name)).ok_or_else(unresolved)
 }
 
@@ -152,11 +155,12 @@ fn resolve<'a>(
 fn resolve_service_name<'a>(
     host: &str,
     client: &RouteCandidate<'_>,
-    all: &[RouteCandidate<'a>],
+    candidates: &[RouteCandidate<'a>],
 ) -> Vec<&'a str> {
     let in_stack = client.name.split_once('_').map(|(stack, _)| format!("{stack}_{host}"));
-    let named = |name: &str| all.iter().find(|it| it.name.eq_ignore_ascii_case(name));
-    if let Some(found) = in_stack.and_then(|name| named(&name)).or_else(|| named(&sibling(client.name, host)))
+    let find_by_name = |name: &str| candidates.iter().find(|it| it.name.eq_ignore_ascii_case(name));
+    if let Some(found) =
+        in_stack.and_then(|name| find_by_name(&name)).or_else(|| find_by_name(&sibling(client.name, host)))
     {
         return vec![found.name];
     }
@@ -166,7 +170,7 @@ fn resolve_service_name<'a>(
             names.contains(host) && client.source.names_by_network.contains_key(network)
         })
     };
-    all.iter().filter(has_alias).map(|it| it.name).collect()
+    candidates.iter().filter(has_alias).map(|it| it.name).collect()
 }
 
 /// Whether one of a service's routes is for exactly this host.

@@ -66,8 +66,8 @@ pub fn routed_services_with<'a>(state: &'a State, settings: &Settings) -> Vec<Se
 }
 
 /// Builds a router from the routes of these services.
-pub fn build_router<'a>(all: &'a [ServiceRoutes<'a>]) -> Router<(&'a Service, &'a Route)> {
+pub fn build_router<'a>(services: &'a [ServiceRoutes<'a>]) -> Router<(&'a Service, &'a Route)> {
     Router::new(
-        all.iter().flat_map(|routed| routed.routes.iter().map(|route| (route, (routed.service, route)))),
+        services.iter().flat_map(|routed| routed.routes.iter().map(|route| (route, (routed.service, route)))),
     )
 }

@@ -93,10 +93,14 @@ pub fn exposed_labels(settings: &Settings, spec: &ServiceSpec) -> Labels {
         return Labels::new();
     }
     let Some(filter) = &settings.http.labels else { return spec.labels.clone() };
-    let mut all = spec.task.containers.first().map(|it| it.labels.clone()).unwrap_or_default();
-    all.extend(spec.labels.clone());
-    let is_enabled = !filter.requires_enable || labels::is_enabled(&all) == Some(true);
-    if is_enabled && labels::satisfies(&all, &filter.constraints) == Ok(true) { all } else { Labels::new() }
+    let mut merged_labels = spec.task.containers.first().map(|it| it.labels.clone()).unwrap_or_default();
+    merged_labels.extend(spec.labels.clone());
+    let is_enabled = !filter.requires_enable || labels::is_enabled(&merged_labels) == Some(true);
+    if is_enabled && labels::satisfies(&merged_labels, &filter.constraints) == Ok(true) {
+        merged_labels
+    } else {
+        Labels::new()
+    }
 }
 
 /// The routes that no other service can claim. Traefik routers are exclusive only if release b9d63a4a served them, so
@@ -117,8 +121,8 @@ fn hostname(spec: &ServiceSpec) -> Option<&str> {
 }
 
 fn is_referenced(state: &State, settings: &Settings, name: &str) -> bool {
-    let has = |in_labels| {
+    let has_reference = |in_labels| {
         state.has_http_reference(&HttpReference::AuthHost { name: name.to_ascii_lowercase(), in_labels })
     };
-    has(false) || settings.http_labels && has(true)
+    has_reference(false) || settings.http_labels && has_reference(true)
 }

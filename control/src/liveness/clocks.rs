@@ -35,16 +35,16 @@ impl ManagerClocks {
 
     pub(super) fn median(&self, managers: impl Iterator<Item = NodeId>, now: Timestamp) -> Option<WallTime> {
         let Some((leader, at)) = self.leader else { return Some(WallTime(now.0)) };
-        let own = extrapolate(leader.wall, at, now);
-        let others = managers.filter(|node| *node != leader.node).map(|node| self.read(node, now));
-        let all: Vec<Option<WallTime>> = others.chain([Some(own)]).collect();
-        if all.len() < 3 {
-            return Some(own);
+        let leader_time = extrapolate(leader.wall, at, now);
+        let other_times = managers.filter(|node| *node != leader.node).map(|node| self.read(node, now));
+        let readings: Vec<Option<WallTime>> = other_times.chain([Some(leader_time)]).collect();
+        if readings.len() < 3 {
+            return Some(leader_time);
         }
         let error = |time: &WallTime| Some(time.0.abs_diff(extrapolate(leader.remembered?, at, now).0));
-        let mut times: Vec<WallTime> = all.iter().copied().flatten().collect();
-        if times.len() <= all.len() / 2 {
-            return (error(&own)? < STEP_MIN_MS).then_some(own);
+        let mut times: Vec<WallTime> = readings.iter().copied().flatten().collect();
+        if times.len() <= readings.len() / 2 {
+            return (error(&leader_time)? < STEP_MIN_MS).then_some(leader_time);
         }
         times.sort();
         // An even number of clocks has two medians. With nothing remembered the earlier one is used, because a late

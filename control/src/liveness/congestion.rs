@@ -20,8 +20,8 @@ pub(super) struct Congestion {
 
 impl Congestion {
     /// Records a heartbeat, with the gap before it if it was late.
-    pub(super) fn record(&mut self, at: Timestamp, late: Option<Duration>) {
-        self.late.extend(late.map(|gap| (at, gap)));
+    pub(super) fn record(&mut self, at: Timestamp, late_gap: Option<Duration>) {
+        self.late.extend(late_gap.map(|gap| (at, gap)));
         while self.late.len() > SAMPLES
             || self.late.front().is_some_and(|(it, _)| at.since(*it) > WINDOW || it.is_ahead_of(at))
         {
@@ -29,7 +29,7 @@ impl Congestion {
         }
         if self.late.len() < SAMPLES {
             self.gap = Duration::ZERO;
-        } else if late.is_some() {
+        } else if late_gap.is_some() {
             self.gap = self.late.iter().map(|(_, gap)| *gap).sum::<Duration>() / SAMPLES as u32;
         }
     }

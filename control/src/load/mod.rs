@@ -104,6 +104,6 @@ fn is_current(arrival: Timestamp, now: Timestamp) -> bool {
     now < arrival.after(REPORT_LIFETIME) && arrival < now.after(REPORT_LIFETIME)
 }
 
-fn find<T, K: Ord>(sorted: &[T], wanted: K, key: impl Fn(&T) -> K) -> Option<&T> {
-    sorted.get(sorted.binary_search_by_key(&wanted, key).ok()?)
+fn find<T, K: Ord>(sorted: &[T], target: K, key: impl Fn(&T) -> K) -> Option<&T> {
+    sorted.get(sorted.binary_search_by_key(&target, key).ok()?)
 }

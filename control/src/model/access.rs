@@ -67,19 +67,19 @@ impl FromStr for Allow {
     type Err = ParseAllowError;
 
     fn from_str(text: &str) -> Result<Self, ParseAllowError> {
-        let wrong = || ParseAllowError(sanitize_for_display(text));
+        let parse_error = || ParseAllowError(sanitize_for_display(text));
         let (from, port) = match text.split_once(':') {
             None => (text, None),
-            Some((from, port)) => (from, Some(parse_port(port).ok_or_else(wrong)?)),
+            Some((from, port)) => (from, Some(parse_port(port).ok_or_else(parse_error)?)),
         };
         let (from, tasks) = match from.strip_suffix(']').and_then(|it| it.split_once('[')) {
             None => (from, None),
-            Some((from, tasks)) => (from, Some(tasks.parse().map_err(|_| wrong())?)),
+            Some((from, tasks)) => (from, Some(tasks.parse().map_err(|_| parse_error())?)),
         };
         let local = local_name(from);
         let lacks_port = local != from && port.is_none() && ["tcp", "udp"].contains(&local);
         if local.is_empty() || local.contains('/') || lacks_port {
-            return Err(wrong());
+            return Err(parse_error());
         }
         Ok(Self { from: from.to_owned(), port, tasks })
     }

@@ -46,11 +46,11 @@ impl BackupPolicy {
 
     /// The failed verifications that no later one of the same destination has superseded.
     pub fn failed_verifications(&self) -> impl Iterator<Item = &BackupVerification> {
-        let elsewhere = self
+        let other_failures = self
             .verified
             .iter()
             .filter(|it| !it.error.is_empty() && self.repository(&it.destination).is_none());
-        self.repositories.iter().filter_map(|it| it.failure.as_ref()).chain(elsewhere)
+        self.repositories.iter().filter_map(|it| it.failure.as_ref()).chain(other_failures)
     }
 
     /// The verification to display: a failed one, or else the latest.

@@ -102,7 +102,7 @@ impl FromStr for Constraint {
             .min_by_key(|(at, _, _, _)| *at)
             .ok_or_else(|| ParseConstraintError::NoOperator(text.into()))?;
         let (key, rest) = (&text[..at], text[at + sign.len()..].trim());
-        let bad = |why| Err(ParseConstraintError::BadValue(text.into(), why));
+        let bad = |reason| Err(ParseConstraintError::BadValue(text.into(), reason));
         let key: ConstraintKey = key.parse()?;
         let values: Vec<String> = match (list, rest.strip_suffix(')')) {
             (false, _) => vec![rest.into()],

@@ -72,14 +72,14 @@ impl TaskSpec {
     /// Whether a running task with this spec can be updated in place to `other`: they differ only in resource
     /// amounts and in the versions of files that can be replaced in a running container.
     pub fn can_update_in_place_to(&self, other: &Self) -> bool {
-        let can = |(this, that): (&ContainerSpec, &ContainerSpec)| {
+        let can_update = |(this, that): (&ContainerSpec, &ContainerSpec)| {
             this.options.can_update_in_place_to(&that.options)
                 && ContainerSpec { options: that.options.clone(), resources: that.resources, ..this.clone() }
                     == *that
         };
         self.resources.can_update_in_place_to(&other.resources)
             && self.containers.len() == other.containers.len()
-            && self.containers.iter().zip(&other.containers).all(can)
+            && self.containers.iter().zip(&other.containers).all(can_update)
             && Self {
                 resources: other.resources.clone(),
                 containers: other.containers.clone(),
@@ -293,8 +293,8 @@ impl Propagation {
     /// Parses a mode name. Docker treats the names without the `r` prefix as non-recursive; here they are synonyms for
     /// the recursive modes.
     pub fn from_name(text: &str) -> Option<Self> {
-        let all = [Self::Private, Self::Slave, Self::Shared];
-        all.into_iter().find(|mode| mode.name() == text || mode.name()[1..] == *text)
+        let variants = [Self::Private, Self::Slave, Self::Shared];
+        variants.into_iter().find(|mode| mode.name() == text || mode.name()[1..] == *text)
     }
 }
 

@@ -151,11 +151,11 @@ impl TaskSpec {
         let (mut sidecars, mut init) = (0_u64, 0);
         for container in self.containers.iter().skip(1) {
             let (limits, reservations) = container.resources.effective();
-            let own = amount(limits, reservations);
+            let container_amount = amount(limits, reservations);
             match container.role {
-                ContainerRole::Main => main = main.saturating_add(own),
-                ContainerRole::Sidecar => sidecars = sidecars.saturating_add(own),
-                ContainerRole::Init => init = sidecars.saturating_add(own).max(init),
+                ContainerRole::Main => main = main.saturating_add(container_amount),
+                ContainerRole::Sidecar => sidecars = sidecars.saturating_add(container_amount),
+                ContainerRole::Init => init = sidecars.saturating_add(container_amount).max(init),
             }
         }
         main.saturating_add(sidecars).max(init)
@@ -217,19 +217,22 @@ impl Task {
 
     /// Whether a container was restarted in place before the task had run for `period`.
     pub fn has_restarted_within(&self, period: Duration) -> bool {
-        let began = self.status.running_at;
-        self.status.first_restart_at.is_some_and(|at| began.is_none_or(|began| at < began.after(period)))
+        let started_at = self.status.running_at;
+        self.status
+            .first_restart_at
+            .is_some_and(|at| started_at.is_none_or(|started_at| at < started_at.after(period)))
     }
 
     /// A suffix for the task's state in lists, such as ` (1/2 ready, 3 restarts)`; empty unless it is a running group.
     pub fn container_summary(&self) -> String {
-        let lasting = || self.container_statuses().filter(|(spec, _)| spec.role != ContainerRole::Init);
-        let (ready, all) = (lasting().filter(|(_, status)| status.ready).count(), lasting().count());
+        let long_running = || self.container_statuses().filter(|(spec, _)| spec.role != ContainerRole::Init);
+        let (ready, total) =
+            (long_running().filter(|(_, status)| status.ready).count(), long_running().count());
         match self.container_restarts() {
-            _ if all == 0 || !self.is_live() => String::new(),
-            0 => format!(" ({ready}/{all} ready)"),
-            1 => format!(" ({ready}/{all} ready, 1 restart)"),
-            restarts => format!(" ({ready}/{all} ready, {restarts} restarts)"),
+            _ if total == 0 || !self.is_live() => String::new(),
+            0 => format!(" ({ready}/{total} ready)"),
+            1 => format!(" ({ready}/{total} ready, 1 restart)"),
+            restarts => format!(" ({ready}/{total} ready, {restarts} restarts)"),
         }
     }
 

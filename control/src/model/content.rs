@@ -190,8 +190,9 @@ impl ContentFile {
     /// Whether a running task with this file can be updated in place to `other`: only the version differs, and the
     /// change does not require a restart.
     pub fn can_update_in_place_to(&self, other: &Self) -> bool {
-        let same = Self { version: other.version, payload: other.payload, ..self.clone() } == *other;
-        same && (self == other || other.on_change != OnChange::Restart)
+        let is_otherwise_equal =
+            Self { version: other.version, payload: other.payload, ..self.clone() } == *other;
+        is_otherwise_equal && (self == other || other.on_change != OnChange::Restart)
     }
 }
 

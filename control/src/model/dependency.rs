@@ -31,8 +31,8 @@ pub fn find_cycle_through<'a>(
     while let Some(name) = next.pop_front() {
         for dependency in dependencies(name).into_iter().flat_map(BTreeMap::keys) {
             if dependency == start {
-                let back = std::iter::successors(Some(name), |at| reached.get(at).copied());
-                let mut path: Vec<&str> = [start].into_iter().chain(back).collect();
+                let reverse_path = std::iter::successors(Some(name), |at| reached.get(at).copied());
+                let mut path: Vec<&str> = [start].into_iter().chain(reverse_path).collect();
                 path.reverse();
                 return Some(path.join(" → "));
             }

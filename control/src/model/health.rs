@@ -165,7 +165,9 @@ impl HealthSpec {
         let HealthTest::Probe(probe) = test else { return None };
         // As in Docker, the image's timings also apply to a check that the service defines.
         let default = HealthCheck::new(probe.clone());
-        let time = |own: Option<Duration>, image: Option<Duration>, default| own.or(image).unwrap_or(default);
+        let time = |configured: Option<Duration>, image: Option<Duration>, default| {
+            configured.or(image).unwrap_or(default)
+        };
         Some(HealthCheck {
             interval: time(self.interval, image.interval, default.interval),
             timeout: time(self.timeout, image.timeout, default.timeout),

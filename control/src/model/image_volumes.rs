@@ -9,7 +9,8 @@ use std::path::Path;
 pub fn image_volume_paths<'a>(image: &'a [String], mounts: &[&str]) -> Vec<&'a str> {
     let is_covered = |path: &Path| {
         let mut kernel = ["/dev", "/proc", "/sys"].iter();
-        kernel.any(|own| path.starts_with(own)) || mounts.iter().any(|mount| path.starts_with(mount))
+        kernel.any(|kernel_path| path.starts_with(kernel_path))
+            || mounts.iter().any(|mount| path.starts_with(mount))
     };
     let is_usable = |path: &Path| {
         let climbs = path.components().any(|part| part == std::path::Component::ParentDir);

@@ -6,9 +6,9 @@ use std::borrow::Cow;
 /// Whether `node` meets `constraint`. Comparisons ignore case.
 pub fn meets_constraint(constraint: &Constraint, node: &Node) -> bool {
     let value = node_attribute(&constraint.key, node);
-    let equal = constraint.values.iter().any(|wanted| match constraint.key {
-        ConstraintKey::PlatformArch => value == canonical_arch(wanted),
-        _ => value.eq_ignore_ascii_case(wanted),
+    let equal = constraint.values.iter().any(|expected| match constraint.key {
+        ConstraintKey::PlatformArch => value == canonical_arch(expected),
+        _ => value.eq_ignore_ascii_case(expected),
     });
     match constraint.op {
         ConstraintOp::Equal => equal,

@@ -150,12 +150,12 @@ impl ServiceSpec {
         }
         let task = Arc::make_mut(&mut self.task);
         for field in RESOURCE_FIELDS {
-            let own = &mut task.resources;
-            for (own, mut applied) in
-                [(&mut own.limits, applied.limits), (&mut own.reservations, applied.reservations)]
+            let resources = &mut task.resources;
+            for (resources, mut applied) in
+                [(&mut resources.limits, applied.limits), (&mut resources.reservations, applied.reservations)]
             {
-                if field(own) == field(&mut applied) {
-                    *field(own) = 0;
+                if field(resources) == field(&mut applied) {
+                    *field(resources) = 0;
                 }
             }
         }
@@ -189,7 +189,9 @@ impl ServiceSpec {
             };
             *reserved += *new_reserved;
         }
-        defaults.constraints.retain(|it| task.placement.constraints.iter().all(|own| own.key != it.key));
+        defaults
+            .constraints
+            .retain(|it| task.placement.constraints.iter().all(|existing| existing.key != it.key));
         task.placement.constraints.extend(defaults.constraints.iter().cloned());
         if task.containers.iter().flat_map(|it| &it.env).any(|it| it.name == TIMEZONE_VARIABLE) {
             defaults.timezone.clear();

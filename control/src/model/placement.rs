@@ -136,11 +136,11 @@ impl FromStr for PlacementPreference {
         match text.split_once('=') {
             Some((kind, key)) if kind.trim().eq_ignore_ascii_case("spread") => Ok(Self::Spread(key.parse()?)),
             Some((kind, rest)) if kind.trim().eq_ignore_ascii_case("prefer") => {
-                let (when, weight) = match rest.rsplit_once(",weight=") {
-                    Some((when, number)) => (when, parse_weight(number)?),
+                let (condition, weight) = match rest.rsplit_once(",weight=") {
+                    Some((condition, number)) => (condition, parse_weight(number)?),
                     None => (rest, 1),
                 };
-                Ok(Self::Weighted { when: when.parse()?, weight })
+                Ok(Self::Weighted { when: condition.parse()?, weight })
             }
             _ => Err(ParsePlacementError::Preference(text.into())),
         }
@@ -212,8 +212,8 @@ impl Affinity {
 impl fmt::Display for Affinity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.service)?;
-        if let Some(over) = &self.topology_key {
-            write!(f, ",over={over}")?;
+        if let Some(topology_key) = &self.topology_key {
+            write!(f, ",over={topology_key}")?;
         }
         match self.weight {
             Some(weight) => write!(f, ",weight={weight}"),
@@ -259,19 +259,20 @@ impl FromStr for Effect {
 }
 
 /// Checks a taint's key: it has no spaces and none of the characters that separate its parts.
-fn parse_taint_key(key: &str, whole: &str) -> Result<String, ParsePlacementError> {
+fn parse_taint_key(key: &str, input: &str) -> Result<String, ParsePlacementError> {
     let is_valid = !key.is_empty()
         && key.len() <= 255
         && key.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c));
-    if is_valid { Ok(key.into()) } else { Err(ParsePlacementError::Taint(whole.into())) }
+    if is_valid { Ok(key.into()) } else { Err(ParsePlacementError::Taint(input.into())) }
 }
 
 impl FromStr for Taint {
     type Err = ParsePlacementError;
 
     fn from_str(text: &str) -> Result<Self, ParsePlacementError> {
-        let (what, effect) = text.rsplit_once(':').ok_or_else(|| ParsePlacementError::Taint(text.into()))?;
-        let (key, value) = what.split_once('=').unwrap_or((what, ""));
+        let (key_value, effect) =
+            text.rsplit_once(':').ok_or_else(|| ParsePlacementError::Taint(text.into()))?;
+        let (key, value) = key_value.split_once('=').unwrap_or((key_value, ""));
         Ok(Self { key: parse_taint_key(key, text)?, value: value.into(), effect: effect.parse()? })
     }
 }
@@ -310,13 +311,13 @@ impl FromStr for Toleration {
     type Err = ParsePlacementError;
 
     fn from_str(text: &str) -> Result<Self, ParsePlacementError> {
-        let (what, effect) = match text.rsplit_once(':') {
-            Some((what, effect)) => (what, Some(effect.parse()?)),
+        let (key_value, effect) = match text.rsplit_once(':') {
+            Some((key_value, effect)) => (key_value, Some(effect.parse()?)),
             None => (text, None),
         };
-        let (key, value) = match what.split_once('=') {
+        let (key, value) = match key_value.split_once('=') {
             Some((key, value)) => (key, Some(value.to_owned())),
-            None => (what, None),
+            None => (key_value, None),
         };
         let key = if key == "*" && value.is_none() { None } else { Some(parse_taint_key(key, text)?) };
         Ok(Self { key, value, effect })

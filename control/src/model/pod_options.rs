@@ -92,8 +92,8 @@ impl std::str::FromStr for TaskField {
 
     fn from_str(text: &str) -> Result<Self, String> {
         Self::of(text).ok_or_else(|| {
-            let all: Vec<_> = Self::ALL.iter().map(|field| field.word()).collect();
-            format!("unknown field `{}`; expected one of {}", text.escape_debug(), all.join(", "))
+            let choices: Vec<_> = Self::ALL.iter().map(|field| field.word()).collect();
+            format!("unknown field `{}`; expected one of {}", text.escape_debug(), choices.join(", "))
         })
     }
 }

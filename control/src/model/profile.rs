@@ -141,13 +141,13 @@ impl RuntimeOptions {
 
     /// Whether a running container with these options can be updated in place to `other`.
     pub fn can_update_in_place_to(&self, other: &Self) -> bool {
-        let can = |these: &[ContentFile], those: &[ContentFile]| {
-            these.len() == those.len()
-                && these.iter().zip(those).all(|(this, that)| this.can_update_in_place_to(that))
+        let can_update = |old_files: &[ContentFile], new_files: &[ContentFile]| {
+            old_files.len() == new_files.len()
+                && old_files.iter().zip(new_files).all(|(this, that)| this.can_update_in_place_to(that))
         };
         let (secrets, configs) = (other.secrets.clone(), other.configs.clone());
-        can(&self.secrets, &secrets)
-            && can(&self.configs, &configs)
+        can_update(&self.secrets, &secrets)
+            && can_update(&self.configs, &configs)
             && Self { secrets, configs, ..self.clone() } == *other
     }
 
@@ -266,9 +266,11 @@ impl Device {
 pub fn parse_cdi_name(text: &str) -> Option<(&str, &str)> {
     let (kind, name) = text.split_once('=')?;
     let (vendor, class) = kind.split_once('/')?;
-    let is_valid = |text: &str, more: &str, begins: fn(&char) -> bool| {
-        let is_allowed = |c: char| c.is_ascii_alphanumeric() || more.contains(c);
-        text.len() <= 128 && text.chars().next().is_some_and(|c| begins(&c)) && text.chars().all(is_allowed)
+    let is_valid = |text: &str, extra_chars: &str, is_valid_start: fn(&char) -> bool| {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || extra_chars.contains(c);
+        text.len() <= 128
+            && text.chars().next().is_some_and(|c| is_valid_start(&c))
+            && text.chars().all(is_allowed)
     };
     let is_valid = is_valid(vendor, "_-.", char::is_ascii_alphabetic)
         && is_valid(class, "_-", char::is_ascii_alphabetic)
@@ -303,12 +305,12 @@ pub fn is_namespaced(sysctl: &str) -> bool {
         "kernel.shmmni",
         "kernel.shm_rmid_forced",
     ];
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
     let has_empty_component = sysctl.split(['.', '/']).any(str::is_empty);
-    let own = NAMESPACED_SYSCTLS.contains(&sysctl)
+    let is_per_namespace = NAMESPACED_SYSCTLS.contains(&sysctl)
         || sysctl.starts_with("net.")
         || sysctl.starts_with("fs.mqueue.");
-    own && !has_empty_component && sysctl.chars().all(plain)
+    is_per_namespace && !has_empty_component && sysctl.chars().all(is_allowed)
 }
 
 impl LogDriver {

@@ -115,14 +115,14 @@ impl Service {
             return Some(stable.revision);
         }
         let (mut version, mut first, mut task) = (self.spec_version, self.revision, &self.spec.task);
-        for earlier in self.previous.iter().rev() {
-            if earlier.spec.task != *task {
+        for previous in self.previous.iter().rev() {
+            if previous.spec.task != *task {
                 if version == spec_version {
                     break;
                 }
                 version = version.saturating_sub(1);
             }
-            (first, task) = (earlier.number, &earlier.spec.task);
+            (first, task) = (previous.number, &previous.spec.task);
         }
         (version == spec_version).then_some(first)
     }
@@ -167,9 +167,9 @@ impl Service {
     /// The spec to which a failed update returns: the last one that was rolled out completely.
     pub fn last_good_revision(&self) -> Option<&Revision> {
         let other = |revision: &&Revision| revision.spec.task != self.spec.task;
-        let good = self.previous.iter().rev().filter(other).find(|revision| revision.settled);
+        let last_settled = self.previous.iter().rev().filter(other).find(|revision| revision.settled);
         let stable = self.canary().and(self.stable_revision()).filter(other);
-        stable.or(good).or_else(|| self.previous.iter().rev().find(other))
+        stable.or(last_settled).or_else(|| self.previous.iter().rev().find(other))
     }
 }
 

@@ -14,14 +14,14 @@ impl Service {
                 strategy.once.canary.or(strategy.canary.filter(|_| is_reconfigured)).unwrap_or(it)
             });
         }
-        let standing = || {
+        let default_applies = || {
             let only_restarts =
                 TaskSpec { force: spec.task.force, ..TaskSpec::clone(&self.spec.task) } == *spec.task;
             let is_stopped = [&self.spec, spec].iter().any(|it| it.mode.replicas() == Some(0));
             running.is_some() || !(only_restarts || is_stopped && self.autoscale.is_none())
         };
         let inherited = running.filter(|_| !is_reconfigured);
-        let config = strategy.once.canary.or(inherited).or(strategy.canary.filter(|_| standing()))?;
+        let config = strategy.once.canary.or(inherited).or(strategy.canary.filter(|_| default_applies()))?;
         let mut stable = self.stable().into_iter().chain([self.next_stable()]);
         let returns =
             stable.any(|it| self.earlier_revision(it.revision).is_some_and(|it| it.spec.task == spec.task));
@@ -34,11 +34,11 @@ impl Service {
             UpdateState::Updating => status.canary.is_none() || self.active_canary().is_some(),
             state => state == UpdateState::Paused,
         });
-        let earlier = match is_unproven {
+        let previous_stable = match is_unproven {
             true => self.stable().or_else(|| self.last_good_stable()),
             false => self.stable().filter(|_| self.spec.is_partitioned()),
         };
-        earlier.unwrap_or(StableRevision { revision: self.revision, spec_version: self.spec_version })
+        previous_stable.unwrap_or(StableRevision { revision: self.revision, spec_version: self.spec_version })
     }
 
     /// The spec of the [next stable revision](Self::next_stable).
@@ -48,10 +48,11 @@ impl Service {
 
     /// Whether the latest change of the tasks has ended a canary by returning to the stable revision.
     pub(crate) fn has_rejected_canary(&self) -> bool {
-        let mut earlier = self.previous.iter().rev().skip_while(|it| it.spec.task == self.spec.task);
+        let mut earlier_revisions =
+            self.previous.iter().rev().skip_while(|it| it.spec.task == self.spec.task);
         self.canary().is_none()
-            && earlier.next().is_some_and(|it| it.unpromoted)
-            && earlier.find(|it| !it.unpromoted).is_some_and(|it| it.spec.task == self.spec.task)
+            && earlier_revisions.next().is_some_and(|it| it.unpromoted)
+            && earlier_revisions.find(|it| !it.unpromoted).is_some_and(|it| it.spec.task == self.spec.task)
     }
 
     fn last_good_stable(&self) -> Option<StableRevision> {
@@ -71,7 +72,7 @@ impl TaskSpec {
 
     /// This spec's version of another revision's file.
     pub(crate) fn counterpart_of(&self, file: &ContentFile) -> Option<&ContentFile> {
-        let same = || self.content_files().filter(|it| it.content == file.content);
-        same().find(|it| it.target == file.target).or_else(|| same().next())
+        let matching_files = || self.content_files().filter(|it| it.content == file.content);
+        matching_files().find(|it| it.target == file.target).or_else(|| matching_files().next())
     }
 }

@@ -71,7 +71,7 @@ impl FromStr for TaskSelector {
 
     fn from_str(text: &str) -> Result<Self, InvalidSelector> {
         let invalid = || InvalidSelector(sanitize_for_display(text));
-        let numbers = |list: &str| {
+        let parse_numbers = |list: &str| {
             list.split('+').map(|it| it.parse().map_err(|_| invalid())).collect::<Result<_, _>>()
         };
         let mut selector = Self::default();
@@ -81,10 +81,10 @@ impl FromStr for TaskSelector {
                     selector.template = Some(u64::from_str_radix(hash, 16).map_err(|_| invalid())?)
                 }
                 (Some(("slot", list)), _, SlotSelector::All) => {
-                    selector.slots = SlotSelector::In(numbers(list)?)
+                    selector.slots = SlotSelector::In(parse_numbers(list)?)
                 }
                 (Some(("slot!", list)), _, SlotSelector::All) => {
-                    selector.slots = SlotSelector::NotIn(numbers(list)?)
+                    selector.slots = SlotSelector::NotIn(parse_numbers(list)?)
                 }
                 _ => return Err(invalid()),
             }
@@ -95,11 +95,12 @@ impl FromStr for TaskSelector {
 
 impl fmt::Display for TaskSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |numbers: &BTreeSet<u32>| Vec::from_iter(numbers.iter().map(u32::to_string)).join("+");
+        let list =
+            |slot_numbers: &BTreeSet<u32>| Vec::from_iter(slot_numbers.iter().map(u32::to_string)).join("+");
         let slots = match &self.slots {
             SlotSelector::All => None,
-            SlotSelector::In(numbers) => Some(format!("slot={}", list(numbers))),
-            SlotSelector::NotIn(numbers) => Some(format!("slot!={}", list(numbers))),
+            SlotSelector::In(slot_numbers) => Some(format!("slot={}", list(slot_numbers))),
+            SlotSelector::NotIn(slot_numbers) => Some(format!("slot!={}", list(slot_numbers))),
         };
         let terms =
             Vec::from_iter(self.template.map(|it| format!("template={it:010x}")).into_iter().chain(slots));

@@ -18,9 +18,9 @@ pub const VOLUMES_MAX: usize = 2000;
 pub fn is_volume_name(name: &str) -> bool {
     let QualifiedName { namespace, local } = QualifiedName::parse(name);
     let name = if namespace == DEFAULT_NAMESPACE { name } else { local };
-    let word = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-');
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-');
     (2..=NAME_MAX).contains(&name.len())
-        && name.bytes().all(word)
+        && name.bytes().all(is_allowed)
         && name.bytes().next().is_some_and(|b| b.is_ascii_alphanumeric())
 }
 

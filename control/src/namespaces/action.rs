@@ -26,16 +26,16 @@ impl NamespaceAction {
 
 fn describe_settings(namespace: &Namespace) -> String {
     let Namespace { host_access, priority_max, policy, hosts, defaults, .. } = namespace;
-    let mut all: Vec<String> = host_access.iter().map(|it| format!("allow-host-access={it}")).collect();
-    all.extend(priority_max.map(|it| format!("max-priority={it}")));
-    all.extend(
+    let mut parts: Vec<String> = host_access.iter().map(|it| format!("allow-host-access={it}")).collect();
+    parts.extend(priority_max.map(|it| format!("max-priority={it}")));
+    parts.extend(
         QuotaResource::ALL.iter().filter_map(|it| Some(format!("{it}={}", it.format(namespace.limit(*it)?)))),
     );
-    all.extend(hosts.iter().map(|it| format!("hosts={it}")));
-    all.extend(policy.allowed_registries.iter().map(|it| format!("allow-registry={it}")));
-    all.extend(policy.requires_digest.then(|| "require-digest".into()));
-    all.extend(policy.requires_limits.then(|| "require-limits".into()));
-    all.extend(policy.only_warns.then(|| "policy-mode=warn".into()));
+    parts.extend(hosts.iter().map(|it| format!("hosts={it}")));
+    parts.extend(policy.allowed_registries.iter().map(|it| format!("allow-registry={it}")));
+    parts.extend(policy.requires_digest.then(|| "require-digest".into()));
+    parts.extend(policy.requires_limits.then(|| "require-limits".into()));
+    parts.extend(policy.only_warns.then(|| "policy-mode=warn".into()));
     for (flag, resources) in [
         ("default-limit", defaults.limits),
         ("default-reserve", defaults.reservations),
@@ -45,10 +45,10 @@ fn describe_settings(namespace: &Namespace) -> String {
         for (resource, amount) in
             [(QuotaResource::Cpu, resources.nano_cpus), (QuotaResource::Memory, resources.memory_bytes)]
         {
-            all.extend((amount > 0).then(|| format!("{flag}-{resource}={}", resource.format(amount))));
+            parts.extend((amount > 0).then(|| format!("{flag}-{resource}={}", resource.format(amount))));
         }
     }
-    all.extend(defaults.constraints.iter().map(|it| format!("default-constraint={it}")));
-    all.extend((!defaults.timezone.is_empty()).then(|| format!("default-timezone={}", defaults.timezone)));
-    all.join(" ")
+    parts.extend(defaults.constraints.iter().map(|it| format!("default-constraint={it}")));
+    parts.extend((!defaults.timezone.is_empty()).then(|| format!("default-timezone={}", defaults.timezone)));
+    parts.join(" ")
 }

@@ -93,18 +93,23 @@ pub(super) fn check(before: &State, after: &State, namespace: &Namespace) -> Res
     if namespace.quota.is_empty() {
         return Ok(false);
     }
-    let [used, wanted] = [before, after].map(|state| demand(state, &namespace.name));
+    let [used, requested] = [before, after].map(|state| demand(state, &namespace.name));
     for &resource in QuotaResource::ALL {
-        check_growth(namespace, resource, used[resource], wanted[resource].saturating_sub(used[resource]))?;
+        check_growth(
+            namespace,
+            resource,
+            used[resource],
+            requested[resource].saturating_sub(used[resource]),
+        )?;
     }
-    Ok(used.max(wanted) != used)
+    Ok(used.max(requested) != used)
 }
 
 fn check_growth(
     namespace: &Namespace,
     resource: QuotaResource,
     used: u64,
-    more: u64,
+    additional: u64,
 ) -> Result<(), Rejection> {
     let reject = |resource: QuotaResource, used, limit, needed: String| {
         let (name, used, limit) = (&namespace.name, resource.format(used), resource.format(limit));
@@ -114,9 +119,9 @@ fn check_growth(
         )))
     };
     match (namespace.limit(resource), namespace.limit(VolumeBytes)) {
-        _ if more == 0 => Ok(()),
-        (Some(limit), _) if used.saturating_add(more) > limit => {
-            reject(resource, used, limit, format!("{} more", resource.format(more)))
+        _ if additional == 0 => Ok(()),
+        (Some(limit), _) if used.saturating_add(additional) > limit => {
+            reject(resource, used, limit, format!("{} more", resource.format(additional)))
         }
         (_, Some(limit)) if resource == Volumes && namespace.volume_bytes >= limit => {
             reject(VolumeBytes, namespace.volume_bytes, limit, "a new volume".into())

@@ -73,17 +73,19 @@ pub(super) fn check(
     if new.is_empty() || namespace.hosts.contains(ALL_HOSTS) {
         return Ok(!new.is_empty());
     }
-    let (own, routes) = (route_claims(before, &is_own), route_claims(after, &|name| !is_own(name)));
+    let (own_claims, routes) = (route_claims(before, &is_own), route_claims(after, &|name| !is_own(name)));
     let certificates = certificate_claims(after, &|name| !is_own(name), names);
     // The certificates in `default` serve the routes of all namespaces.
     let private =
         certificate_claims(after, &|name| !is_own(name) && namespace_of(name) != DEFAULT_NAMESPACE, names);
     for claim in &new {
-        let mut others =
+        let mut other_claims =
             routes.iter().chain(if claim.source == Source::Certificate { &certificates } else { &private });
         let why = match outside_quota(namespace, claim) {
             Some(why) => why,
-            None if own.contains(claim) || !others.any(|other| takes_over(namespace, claim, other)) => {
+            None if own_claims.contains(claim)
+                || !other_claims.any(|other| takes_over(namespace, claim, other)) =>
+            {
                 continue;
             }
             None => "it overlaps a host of another namespace".to_owned(),
@@ -114,9 +116,9 @@ fn outside_quota(namespace: &Namespace, claim: &Claim) -> Option<String> {
         return Some("that needs `*` in its hosts quota".into());
     }
     let host = host_text(&claim.host);
-    let covers =
+    let covers_host =
         |entry: &String| entry.strip_prefix('*').map_or(*entry == host, |suffix| host.ends_with(suffix));
-    (!hosts.is_empty() && !hosts.iter().any(covers))
+    (!hosts.is_empty() && !hosts.iter().any(covers_host))
         .then(|| format!("its hosts quota allows only {}", Vec::from_iter(hosts.iter().cloned()).join(", ")))
 }
 

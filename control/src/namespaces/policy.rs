@@ -27,9 +27,9 @@ pub(super) struct Violation {
 
 /// Checks that a namespace may use an image's registry. Call this before contacting it.
 pub fn check_image(state: &State, namespace: &str, reference: &str) -> Result<(), Rejection> {
-    let found =
+    let violations =
         policy_violations(state, namespace, |policy| Vec::from_iter(check_registry(policy, reference)));
-    reject("the request", found)
+    reject("the request", violations)
 }
 
 /// Checks the settings of a policy.
@@ -62,34 +62,34 @@ pub(super) fn check_spec(state: &State, spec: &ServiceSpec) -> Result<(), Reject
 
 pub(super) fn violations(state: &State, spec: &ServiceSpec) -> Vec<Violation> {
     let name = namespace_of(&spec.name);
-    let mut all = policy_violations(state, name, |policy| {
-        let mut found = Vec::new();
+    let mut all_violations = policy_violations(state, name, |policy| {
+        let mut broken_rules = Vec::new();
         for image in spec.task.containers.iter().map(|it| &it.image) {
-            found.extend(check_registry(policy, image));
+            broken_rules.extend(check_registry(policy, image));
             if policy.requires_digest && !image.contains('@') {
                 let image = sanitize_for_display(image);
-                found.push((
+                broken_rules.push((
                     "require-digest",
                     format!("image {image} has no digest; write it as NAME@sha256:…"),
                 ));
             }
         }
-        for (place, resource, limit, _) in container_amounts(spec) {
+        for (location, resource, limit, _) in container_amounts(spec) {
             if policy.requires_limits && limit == 0 {
-                found.push((
+                broken_rules.push((
                     "require-limits",
-                    format!("{place}resources.limits has no {resource}; set --limit-{resource}"),
+                    format!("{location}resources.limits has no {resource}; set --limit-{resource}"),
                 ));
             }
         }
-        found
+        broken_rules
     });
     let bounds = state.namespace(name).map(|it| check_bounds(it, spec)).unwrap_or_default();
-    all.extend(bounds.into_iter().map(|(rule, why)| Violation {
+    all_violations.extend(bounds.into_iter().map(|(rule, why)| Violation {
         message: format!("violates {rule} of namespace {name}: {why}"),
         is_enforced: true,
     }));
-    all
+    all_violations
 }
 
 fn reject(subject: &str, violations: Vec<Violation>) -> Result<(), Rejection> {
@@ -106,13 +106,13 @@ fn policy_violations(
 ) -> Vec<Violation> {
     let of_cluster = state.cluster().map(|it| (&it.settings.policy, "the", "cluster"));
     let of_namespace = state.namespace(namespace).map(|it| (&it.policy, "namespace", namespace));
-    let found = of_cluster.into_iter().chain(of_namespace).flat_map(|(policy, kind, owner)| {
+    let violations = of_cluster.into_iter().chain(of_namespace).flat_map(|(policy, kind, owner)| {
         check(policy).into_iter().map(move |(rule, why)| Violation {
             message: format!("violates the policy {rule} of {kind} {owner}: {why}"),
             is_enforced: !policy.only_warns,
         })
     });
-    found.collect()
+    violations.collect()
 }
 
 fn check_registry(policy: &AdmissionPolicy, image: &str) -> Option<(&'static str, String)> {
@@ -139,76 +139,80 @@ fn has_prefix(image: &str, prefix: &str) -> bool {
 
 fn split_registry(name: &str) -> (&str, &str) {
     let host = registry_host(name);
-    let named = name.split_once('/').filter(|(first, _)| [host, "index.docker.io"].contains(first));
-    (host, named.map_or(name, |(_, path)| path))
+    let with_registry = name.split_once('/').filter(|(first, _)| [host, "index.docker.io"].contains(first));
+    (host, with_registry.map_or(name, |(_, path)| path))
 }
 
 /// Each container's limit and reservation of CPU and memory, with a prefix for messages about it.
 fn container_amounts(spec: &ServiceSpec) -> impl Iterator<Item = (String, QuotaResource, u64, u64)> {
     spec.task.containers.iter().enumerate().flat_map(|(index, container)| {
-        let place = if index == 0 {
+        let location = if index == 0 {
             String::new()
         } else {
             format!("container {}: ", sanitize_for_display(&container.name))
         };
         let (limits, reserved) = spec.task.container_resources(index);
-        RESOURCES.map(|(resource, amount)| (place.clone(), resource, amount(limits), amount(reserved)))
+        RESOURCES.map(|(resource, amount)| (location.clone(), resource, amount(limits), amount(reserved)))
     })
 }
 
 /// Checks minimums and maximums, and that quotas can count the spec.
 fn check_bounds(namespace: &Namespace, spec: &ServiceSpec) -> Vec<(String, String)> {
-    let (mut found, cost) = (Vec::new(), Amounts::of_task(&spec.task));
-    for (place, resource, limit, reserved) in container_amounts(spec) {
-        let amount =
-            |of: Resources| if resource == QuotaResource::Cpu { of.nano_cpus } else { of.memory_bytes };
+    let (mut violations, cost) = (Vec::new(), Amounts::of_task(&spec.task));
+    for (location, resource, limit, reserved) in container_amounts(spec) {
+        let amount = |resources: Resources| {
+            if resource == QuotaResource::Cpu { resources.nano_cpus } else { resources.memory_bytes }
+        };
         let [min, max] = [namespace.container_min, namespace.container_max].map(amount);
-        let counted = if reserved == 0 { limit } else { reserved };
+        let effective = if reserved == 0 { limit } else { reserved };
         let flags = format!("--reserve-{resource} or --limit-{resource}");
         if max > 0 && !(1..=max).contains(&limit) {
-            found.push((
+            violations.push((
                 format!("max-{resource}"),
-                format!("{place}set --limit-{resource} to at most {}", resource.format(max)),
+                format!("{location}set --limit-{resource} to at most {}", resource.format(max)),
             ));
         }
         let of_limits =
             if resource.is_cpu() { QuotaResource::CpuLimits } else { QuotaResource::MemoryLimits };
         if limit == 0 && namespace.limit(of_limits).is_some() {
-            found.push((
+            violations.push((
                 format!("the {of_limits} quota"),
-                format!("{place}it has no {resource} limit; set --limit-{resource}"),
+                format!("{location}it has no {resource} limit; set --limit-{resource}"),
             ));
         }
-        if counted < min {
-            found.push((
+        if effective < min {
+            violations.push((
                 format!("min-{resource}"),
-                format!("{place}set {flags} to at least {}", resource.format(min)),
+                format!("{location}set {flags} to at least {}", resource.format(min)),
             ));
-        } else if counted == 0 && namespace.limit(resource).is_some() {
-            found
-                .push((format!("the {resource} quota"), format!("{place}its use is unbounded; set {flags}")));
+        } else if effective == 0 && namespace.limit(resource).is_some() {
+            violations.push((
+                format!("the {resource} quota"),
+                format!("{location}its use is unbounded; set {flags}"),
+            ));
         }
     }
     // The runs of a cron job would wait forever.
     if let Some((resource, limit)) =
         quota::exceeded(namespace, Amounts::default(), cost, false).filter(|_| spec.mode.is_job())
     {
-        let why = format!("one task needs {} of {}", resource.format(cost[resource]), resource.format(limit));
-        found.push((format!("the {resource} quota"), why));
+        let reason =
+            format!("one task needs {} of {}", resource.format(cost[resource]), resource.format(limit));
+        violations.push((format!("the {resource} quota"), reason));
     }
     let counts_volumes = namespace.limit(QuotaResource::Volumes).is_some();
     for mount in spec.task.mounts().filter(|_| counts_volumes) {
         if let Mount::Volume { source, .. } = mount
             && (is_uncountable(source, spec.mode.is_global()) || is_generated_volume_name(local_name(source)))
         {
-            let why = format!(
+            let reason = format!(
                 "mount {} cannot be counted; use an ordinary, fixed name",
                 sanitize_for_display(source)
             );
-            found.push(("the volumes quota".into(), why));
+            violations.push(("the volumes quota".into(), reason));
         }
     }
-    found
+    violations
 }
 
 #[cfg(test)]

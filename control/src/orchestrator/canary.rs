@@ -71,14 +71,14 @@ pub(crate) fn rollback(service: &Service, reason: &str, failed_task: Option<Task
 
 /// The number of canary tasks that serve, and the number that should.
 pub(crate) fn ready_count(state: &State, service: &Service, canary: Canary) -> (usize, usize) {
-    let serves = |task: &&Arc<Task>| {
+    let is_serving = |task: &&Arc<Task>| {
         task.spec_version == service.spec_version
             && task.is_wanted()
             && task.is_serving()
             && !state.is_lost(task)
     };
     let slots = super::desired_task_count(state, service) as usize;
-    (state.tasks_of(service.id).filter(serves).count(), canary.config.task_count(slots))
+    (state.tasks_of(service.id).filter(is_serving).count(), canary.config.task_count(slots))
 }
 
 /// Reconciles a service with a traffic split. Returns whether it has changed the service itself.
@@ -135,8 +135,8 @@ fn next_phase(builder: &mut PlanBuilder, service: &Service, canary: Canary, slot
     if canary.phase != CanaryPhase::Starting {
         return None;
     }
-    let (ready, wanted) = ready_count(builder.state(), service, canary);
-    if ready >= wanted {
+    let (ready, desired) = ready_count(builder.state(), service, canary);
+    if ready >= desired {
         let next = match canary.config.duration {
             Duration::ZERO => "waits for promotion".into(),
             duration => format!("is promoted if it passes for {}", format_seconds(duration)),
@@ -171,16 +171,18 @@ pub(super) fn must_be_replaced(state: &State, service: &Service, task: &Task) ->
 /// replacement serves.
 fn keep_one_task(builder: &mut PlanBuilder, revision: &Service, slot: Slot, tasks: &[Arc<Task>]) {
     let state = builder.state();
-    let wanted = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
-    let staying: Vec<_> = wanted().filter(|task| !must_be_replaced(state, revision, task)).cloned().collect();
-    let (kept, is_reserved) = (preferred_task(&staying), wanted().any(|task| state.keeps_slot(task)));
-    stop_where(builder, tasks, |state, task| match kept {
-        Some(kept) if kept.id == task.id => false,
-        Some(kept) if kept.is_serving() || !must_be_replaced(state, revision, task) => true,
+    let wanted_tasks = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
+    let staying_tasks: Vec<_> =
+        wanted_tasks().filter(|task| !must_be_replaced(state, revision, task)).cloned().collect();
+    let (kept_task, is_reserved) =
+        (preferred_task(&staying_tasks), wanted_tasks().any(|task| state.keeps_slot(task)));
+    stop_where(builder, tasks, |state, task| match kept_task {
+        Some(kept_task) if kept_task.id == task.id => false,
+        Some(kept_task) if kept_task.is_serving() || !must_be_replaced(state, revision, task) => true,
         _ => !(state.is_lost(task) || task.is_serving() && may_stay_on_node(state, task)),
     });
     let subject = WaitSubject::Slot(revision.id, slot);
-    match kept {
+    match kept_task {
         Some(task) if task.desired != Desired::Ready => {}
         Some(task) if task.start_at > builder.now => {
             builder.defer_until(subject, task.start_at, WaitReason::Restart)
@@ -195,8 +197,8 @@ fn keep_one_task(builder: &mut PlanBuilder, revision: &Service, slot: Slot, task
                 if start.not_before > builder.now {
                     builder.defer_until(subject, start.not_before, WaitReason::Restart);
                 }
-                for ended in tasks.iter().filter(|task| !task.is_live() && task.is_wanted()) {
-                    builder.set_desired_state(ended.id, Desired::Shutdown);
+                for exited_task in tasks.iter().filter(|task| !task.is_live() && task.is_wanted()) {
+                    builder.set_desired_state(exited_task.id, Desired::Shutdown);
                 }
             }
         },

@@ -18,11 +18,11 @@ pub(super) fn awaits_volume_move(state: &State, task: &Task, until_moved: bool) 
             && service.spec.task.on_node_loss.is_none_or(|policy| policy == crate::model::OnNodeLoss::Wait)
             && home.is_some_and(|home| !satisfies_constraints(&service.spec.task.placement, home))
     };
-    let waits = |volume: &&Arc<Volume>| match &volume.transfer {
+    let is_awaiting_move = |volume: &&Arc<Volume>| match &volume.transfer {
         Some(transfer) => !transfer.finalizing,
         None => until_moved && is_stranded(volume),
     };
-    task.is_serving() && placement_volumes(state, service, task).iter().any(waits)
+    task.is_serving() && placement_volumes(state, service, task).iter().any(is_awaiting_move)
 }
 
 /// The volume of a task's slot that is being moved, if there is one.
@@ -48,8 +48,8 @@ fn placement_volumes<'a>(state: &'a State, service: &Service, task: &Task) -> Ve
     if state.volume_map().is_empty() {
         return Vec::new();
     }
-    let uses = volume_use::slot_uses(state, service, &service.spec.task, task.slot);
+    let volume_uses = volume_use::slot_uses(state, service, &service.spec.task, task.slot);
     let volumes =
-        uses.iter().filter(|used| used.in_placement_group).filter_map(|used| state.volume(&used.name));
+        volume_uses.iter().filter(|used| used.in_placement_group).filter_map(|used| state.volume(&used.name));
     volumes.filter(|volume| volume.scope == VolumeScope::Single).collect()
 }

@@ -37,17 +37,17 @@ pub(crate) fn describe_unmet(state: &State, service: &Service) -> Vec<String> {
 
 /// The services that a gated service waits for, directly or through other gated services, each with its condition.
 pub(crate) fn blocking_services<'a>(state: &'a State, service: &'a Service) -> Vec<(&'a Service, Condition)> {
-    let (mut next, mut seen, mut found) = (vec![service], BTreeSet::from([service.id]), Vec::new());
+    let (mut next, mut seen, mut blockers) = (vec![service], BTreeSet::from([service.id]), Vec::new());
     while let Some(waiting) = next.pop() {
         for (name, condition) in unmet_dependencies(state, waiting) {
             let Some(other) = state.service_by_name(name) else { continue };
-            found.push((&**other, condition));
+            blockers.push((&**other, condition));
             if seen.insert(other.id) {
                 next.push(other);
             }
         }
     }
-    found
+    blockers
 }
 
 /// Whether a dependency has been rolled back since `waiting` was deployed. If so, it no longer runs the spec that the
@@ -85,30 +85,35 @@ fn unmet_for_spec<'a>(
     service: &'a Service,
     spec: &'a ServiceSpec,
 ) -> Vec<(&'a str, Condition)> {
-    let holds = |of: &ServiceSpec, name: &str, condition| match state.service_by_name(name) {
+    let is_satisfied = |dependent: &ServiceSpec, name: &str, condition| match state.service_by_name(name) {
         Some(other) if !was_rolled_back(other, service) && is_met(state, other, condition) => true,
         other => {
-            of.optional_dependencies.contains(name) && other.is_none_or(|it| has_failed(state, it, service))
+            dependent.optional_dependencies.contains(name)
+                && other.is_none_or(|it| has_failed(state, it, service))
         }
     };
-    let edges = |of: &'a ServiceSpec| of.depends_on.iter().map(move |(name, it)| (of, name.as_str(), *it));
-    let unmet = |(of, name, condition)| (!holds(of, name, condition)).then_some((name, condition));
-    let mut found: Vec<_> = edges(spec).filter_map(unmet).collect();
+    let edges = |dependent: &'a ServiceSpec| {
+        dependent.depends_on.iter().map(move |(name, it)| (dependent, name.as_str(), *it))
+    };
+    let unmet = |(dependent, name, condition)| {
+        (!is_satisfied(dependent, name, condition)).then_some((name, condition))
+    };
+    let mut unmet_dependencies: Vec<_> = edges(spec).filter_map(unmet).collect();
     let (mut next, mut seen): (Vec<_>, _) =
-        (edges(spec).filter(|_| found.is_empty()).collect(), BTreeSet::new());
+        (edges(spec).filter(|_| unmet_dependencies.is_empty()).collect(), BTreeSet::new());
     while let Some(edge @ (_, name, _)) = next.pop() {
         let Some(other) = state.service_by_name(name).filter(|other| other.id != service.id) else {
             continue;
         };
         if other.rollout.index >= service.rollout.index {
-            found.extend(unmet(edge));
+            unmet_dependencies.extend(unmet(edge));
         } else if seen.insert(other.id) {
             next.extend(edges(&other.spec));
         }
     }
-    found.sort_by_key(|(name, _)| *name);
-    found.dedup();
-    found
+    unmet_dependencies.sort_by_key(|(name, _)| *name);
+    unmet_dependencies.dedup();
+    unmet_dependencies
 }
 
 /// Whether an optional dependency is no longer worth waiting for.
@@ -131,7 +136,7 @@ fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
         return false;
     }
     let slots = open_slots(state, service.id);
-    let (satisfied, left): (Vec<_>, Vec<_>) =
+    let (satisfied, unsatisfied): (Vec<_>, Vec<_>) =
         slots.iter().partition(|(_, tasks)| slot_satisfies(state, service, tasks, condition));
     match service.effective_mode().replicas() {
         Some(0) => true,
@@ -140,7 +145,8 @@ fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
         Some(wanted) => satisfied.len() >= wanted as usize,
         // Ignore nodes that cannot run a task right now.
         None => {
-            !satisfied.is_empty() && !left.iter().any(|(slot, _)| global::is_open(state, service, **slot))
+            !satisfied.is_empty()
+                && !unsatisfied.iter().any(|(slot, _)| global::is_open(state, service, **slot))
         }
     }
 }

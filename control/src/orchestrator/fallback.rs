@@ -81,9 +81,9 @@ impl<'a> Fallback<'a> {
     /// The tasks to keep in a slot that [runs both revisions](Self::runs_beside): one of each, and a serving old task
     /// that must leave its node until its replacement serves.
     pub(super) fn kept_tasks(&self, state: &State, present: &[Arc<Task>]) -> Vec<Arc<Task>> {
-        let (leaving, staying): (Vec<_>, Vec<_>) =
+        let (leaving, retained): (Vec<_>, Vec<_>) =
             present.iter().cloned().partition(|task| must_be_replaced(state, self.service, task));
-        let (new, old): (Vec<_>, Vec<_>) = staying.into_iter().partition(|task| self.is_new(task));
+        let (new, old): (Vec<_>, Vec<_>) = retained.into_iter().partition(|task| self.is_new(task));
         let old = preferred_task(&old);
         let outgoing = leaving.iter().find(|task| task.is_serving());
         let outgoing = outgoing.filter(|_| old.is_none_or(|task| !task.is_serving()));
@@ -94,12 +94,13 @@ impl<'a> Fallback<'a> {
     pub(super) fn restore_tasks(&self, builder: &mut PlanBuilder) {
         for (slot, tasks) in builder.slots(self.service.id).iter() {
             let state = builder.state();
-            let wanted = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
-            let stays = |task: &Arc<Task>| !self.is_new(task) && !must_be_replaced(state, self.service, task);
-            if wanted().any(|task| stays(task) || state.keeps_slot(task))
+            let wanted_tasks = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
+            let is_retained =
+                |task: &Arc<Task>| !self.is_new(task) && !must_be_replaced(state, self.service, task);
+            if wanted_tasks().any(|task| is_retained(task) || state.keeps_slot(task))
                 || !global::is_open(state, self.service, *slot)
                 || !self.runs_beside(state, tasks)
-                || wanted().any(|task| !state.is_lost(task))
+                || wanted_tasks().any(|task| !state.is_lost(task))
                     && !crate::quota::allows_overlap(state, &self.stable)
             {
                 continue;

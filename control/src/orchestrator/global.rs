@@ -15,11 +15,11 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service) {
     for (slot, tasks) in &slots {
         let node =
             slot.node().and_then(|node| builder.state().node(node)).filter(|n| n.status != NodeStatus::Left);
-        let stays = node.map(|node| {
+        let can_stay = node.map(|node| {
             node.availability != Availability::Drain
                 && matching::may_stay_on_node(&service.spec.task.placement, node)
         });
-        match stays {
+        match can_stay {
             None => tasks.iter().for_each(|task| builder.set_desired_state(task.id, Desired::Remove)),
             Some(false) => {
                 for task in tasks.iter().filter(|task| task.is_live() && task.is_wanted()) {
@@ -64,26 +64,31 @@ fn is_eligible_node(node: &Node, spec: &TaskSpec) -> bool {
 /// on which it has completed. Tasks on lost nodes count only if they have completed.
 pub(crate) fn eligible_node_count(state: &State, service: &Service) -> u32 {
     let slots = open_slots(state, service.id);
-    let late = job::is_past_deadline(service, state.cluster_time());
-    let holds = |node: &Node| {
+    let is_overdue = job::is_past_deadline(service, state.cluster_time());
+    let occupies_slot = |node: &Node| {
         slots.get(&Slot::Node(node.id)).is_some_and(|tasks| {
-            let there = !node.status.is_lost() && tasks.iter().any(|task| task.is_live() && task.is_wanted());
-            there || service.spec.mode.is_job() && (job::is_done(tasks) || service.expired_at.is_some())
+            let has_live_task =
+                !node.status.is_lost() && tasks.iter().any(|task| task.is_live() && task.is_wanted());
+            has_live_task
+                || service.spec.mode.is_job() && (job::is_done(tasks) || service.expired_at.is_some())
         })
     };
-    let may = |node: &Node| !late && is_eligible_node(node, &service.spec.task);
-    u32::try_from(state.nodes().filter(|node| may(node) || holds(node)).count()).unwrap_or(u32::MAX)
+    let can_run = |node: &Node| !is_overdue && is_eligible_node(node, &service.spec.task);
+    u32::try_from(state.nodes().filter(|node| can_run(node) || occupies_slot(node)).count())
+        .unwrap_or(u32::MAX)
 }
 
 pub(crate) fn desired_task_count(state: &State, service: &Service) -> u32 {
-    let left = |total: u32| match service.expired_at {
+    let remaining = |total: u32| match service.expired_at {
         None => total.saturating_sub(job::completed_slot_count(state, service)),
         Some(_) => 0,
     };
     match service.effective_mode() {
         Mode::Replicated { replicas } => replicas,
         Mode::Global => eligible_node_count(state, service),
-        Mode::ReplicatedJob { completions, .. } => left(completions).min(service.spec.mode.max_concurrency()),
-        Mode::GlobalJob { .. } => left(eligible_node_count(state, service)),
+        Mode::ReplicatedJob { completions, .. } => {
+            remaining(completions).min(service.spec.mode.max_concurrency())
+        }
+        Mode::GlobalJob { .. } => remaining(eligible_node_count(state, service)),
     }
 }

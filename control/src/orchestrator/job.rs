@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 /// Creates the next slots, and stops tasks that the job no longer needs. Returns whether the job continues.
 pub(super) fn run(builder: &mut PlanBuilder, service: &Service) -> bool {
-    let former =
+    let is_outdated =
         |task: &&Arc<Task>| task.spec_version != service.spec_version && task.desired != Desired::Remove;
-    for task in builder.state().tasks_of(service.id).filter(former).cloned().collect::<Vec<_>>() {
+    for task in builder.state().tasks_of(service.id).filter(is_outdated).cloned().collect::<Vec<_>>() {
         builder.set_desired_state(task.id, Desired::Remove);
     }
     if expire_if_overdue(builder, service) || expire_if_exhausted(builder, service) {
@@ -25,10 +25,10 @@ pub(super) fn run(builder: &mut PlanBuilder, service: &Service) -> bool {
         return false;
     }
     for tasks in open_slots(builder.state(), service.id).values() {
-        let done = is_done(tasks);
+        let is_complete = is_done(tasks);
         for task in tasks.iter().filter(|task| task.is_live() && task.is_wanted()) {
             // A task whose node seemed lost may have completed in the meantime.
-            if done
+            if is_complete
                 || update::is_drained(builder.state(), task)
                     && !update::is_held_by_budget(builder.state(), task)
             {
@@ -72,9 +72,10 @@ fn scale_slots(builder: &mut PlanBuilder, service: &Service) {
 /// The number of slots that have neither completed nor exhausted their restart policy, plus the tasks of earlier runs
 /// that have not stopped yet.
 fn active_slot_count(state: &State, service: &Service, slots: &Slots) -> usize {
-    let leaving = state.possibly_running_tasks(service.id).filter(|task| task.desired == Desired::Remove);
+    let stopping_tasks =
+        state.possibly_running_tasks(service.id).filter(|task| task.desired == Desired::Remove);
     let open = slots.values().filter(|tasks| !is_done(tasks) && !will_not_restart(service, tasks));
-    leaving.count() + open.count()
+    stopping_tasks.count() + open.count()
 }
 
 /// Whether a slot has completed. All its tasks belong to the current version.
@@ -83,12 +84,12 @@ pub(crate) fn is_done(tasks: &[Arc<Task>]) -> bool {
 }
 
 pub(crate) fn completed_slot_count(state: &State, service: &Service) -> u32 {
-    let done = state
+    let completed = state
         .tasks_of(service.id)
         .filter(|task| task.observed == Observed::Completed && task.spec_version == service.spec_version)
         .filter(|task| task.desired != Desired::Remove)
         .map(|task| task.slot);
-    u32::try_from(done.collect::<std::collections::BTreeSet<_>>().len()).unwrap_or(u32::MAX)
+    u32::try_from(completed.collect::<std::collections::BTreeSet<_>>().len()).unwrap_or(u32::MAX)
 }
 
 /// The number of failed attempts in all slots of a job's run, including those whose tasks are no longer recorded.
@@ -140,11 +141,11 @@ fn expire_if_overdue(builder: &mut PlanBuilder, service: &Service) -> bool {
     }
     let Some(due) = service.job_deadline_at() else { return false };
     let slots = open_slots(builder.state(), service.id);
-    let over = match service.spec.mode.replicas() {
+    let is_complete = match service.spec.mode.replicas() {
         Some(completions) => completed_slot_count(builder.state(), service) >= completions,
         None => slots.values().all(|tasks| is_done(tasks)),
     };
-    if over {
+    if is_complete {
         return false;
     }
     if due > builder.now {

@@ -44,7 +44,7 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId) {
         if service.held {
             return;
         }
-        let continues = match service.effective_mode() {
+        let should_continue = match service.effective_mode() {
             Mode::Replicated { replicas } => {
                 match service.ordering() {
                     Some(ordering) => ordered::scale(builder, &service, ordering, replicas),
@@ -58,7 +58,7 @@ pub(crate) fn reconcile(builder: &mut PlanBuilder, id: ServiceId) {
             }
             Mode::ReplicatedJob { .. } | Mode::GlobalJob { .. } => job::run(builder, &service),
         };
-        if !continues {
+        if !should_continue {
             break;
         }
         if service.traffic_split().is_some() {

@@ -10,15 +10,15 @@ use std::sync::Arc;
 
 /// Adds and removes the slots whose turn it is.
 pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, ordering: SlotOrdering, replicas: u32) {
-    let (slots, numbers) = (builder.slots(service.id), service.spec.slot_numbers(replicas));
+    let (slots, slot_numbers) = (builder.slots(service.id), service.spec.slot_numbers(replicas));
     let share = builder.cache_and_state::<PassBudget>().0.slots_for(service.id);
     let mut removed = builder.tasks_to_remove(service.id);
     removed.retain(|task| builder.state().may_be_running(task));
     let occupied = removed.iter().map(|task| task.slot).collect();
-    for number in numbers.clone().filter(|it| !slots.contains_key(&Slot::Replica(*it))).take(share) {
+    for number in slot_numbers.clone().filter(|it| !slots.contains_key(&Slot::Replica(*it))).take(share) {
         let predecessor = number.checked_sub(1).and_then(|it| slots.get(&Slot::Replica(it)));
-        let is_next =
-            number == numbers.start || predecessor.is_some_and(|it| is_healthy(builder.state(), service, it));
+        let is_next = number == slot_numbers.start
+            || predecessor.is_some_and(|it| is_healthy(builder.state(), service, it));
         if !ordering.parallel && !is_next {
             builder.record_wait(WaitSubject::Service(service.id), WaitReason::SlotOrder);
             break;
@@ -28,7 +28,7 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, ordering: Slot
         let stable = slots::retained_revision(service, slot, &[]);
         builder.create_task(stable.as_ref().unwrap_or(service), slot, start, &occupied);
     }
-    for (slot, tasks) in slots.range(Slot::Replica(numbers.end)..).rev().take(share) {
+    for (slot, tasks) in slots.range(Slot::Replica(slot_numbers.end)..).rev().take(share) {
         let is_stopping = |task: &Arc<Task>| {
             task.slot > *slot && task.is_live() && task.node.is_some() && !builder.state().is_lost(task)
         };

@@ -34,11 +34,11 @@ impl PassBudget {
         let mut gaps: Vec<_> = gaps.collect();
         gaps.sort_unstable();
         let has_small_gap = gaps.first().is_some_and(|(gap, ..)| *gap <= SMALL_SCALE_MAX);
-        let mut left = if has_small_gap { slots / LARGE_SCALE_DIVISOR } else { slots };
+        let mut remaining = if has_small_gap { slots / LARGE_SCALE_DIVISOR } else { slots };
         let budget = gaps.into_iter().map(|(gap, _, id)| {
-            let share = if gap <= SMALL_SCALE_MAX { gap } else { gap.min(left) };
+            let share = if gap <= SMALL_SCALE_MAX { gap } else { gap.min(remaining) };
             if gap > SMALL_SCALE_MAX {
-                left -= share;
+                remaining -= share;
             }
             (id, share)
         });

@@ -22,9 +22,9 @@ pub(super) fn scale(builder: &mut PlanBuilder, service: &Service, replicas: u32)
         (first..).map(Slot::Replica).filter(|slot| !slots.contains_key(slot)).take(missing).collect();
     if !free.is_empty() {
         // Tasks in slots that are not open are about to be removed.
-        let mut leaving = builder.tasks_to_remove(service.id);
-        leaving.retain(|task| builder.state().may_be_running(task));
-        let occupied = leaving.iter().map(|task| task.slot).collect();
+        let mut outgoing = builder.tasks_to_remove(service.id);
+        outgoing.retain(|task| builder.state().may_be_running(task));
+        let occupied = outgoing.iter().map(|task| task.slot).collect();
         let stable = service.active_canary().and_then(|_| service.at_stable_revision());
         let fallback = Fallback::new(builder, service).filter(|it| it.fills_new_slots(builder.state()));
         let stable = stable.or(fallback.map(|it| it.stable));
@@ -74,10 +74,10 @@ fn surplus_slots(builder: &PlanBuilder, slots: &Slots, count: usize) -> Vec<Slot
                 .last()
                 .map(|slot| (SlotValue { is_running: *runs, others_on_node, slot: Reverse(*slot) }, *node))
         };
-        let Some((least, node)) = kinds.iter().filter_map(missed).min() else { break };
-        kinds.entry((least.is_running, node)).or_default().pop();
+        let Some((lowest_rank, node)) = kinds.iter().filter_map(missed).min() else { break };
+        kinds.entry((lowest_rank.is_running, node)).or_default().pop();
         *on_node.entry(node).or_default() -= 1;
-        chosen.push(least.slot.0);
+        chosen.push(lowest_rank.slot.0);
     }
     chosen
 }

@@ -81,8 +81,9 @@ fn exited_without_stop_request(task: &Task) -> bool {
 
 fn was_healthy(policy: &RestartPolicy, task: &Task) -> bool {
     let waited = if task.failures == 0 { Duration::ZERO } else { restart_delay(policy, task.failures) };
-    let enough = waited.saturating_mul(HEALTHY_UPTIME_RATIO).clamp(HEALTHY_UPTIME_MIN, HEALTHY_UPTIME_MAX);
-    task.status.running_at.is_some_and(|began| task.status.at.since(began) >= enough)
+    let uptime_min =
+        waited.saturating_mul(HEALTHY_UPTIME_RATIO).clamp(HEALTHY_UPTIME_MIN, HEALTHY_UPTIME_MAX);
+    task.status.running_at.is_some_and(|started_at| task.status.at.since(started_at) >= uptime_min)
 }
 
 /// Whether the last task was the first in its slot to run, because its predecessor could not even be prepared (for

@@ -104,53 +104,55 @@ impl SlotCache {
         now: Timestamp,
     ) -> Arc<Slots> {
         let is_disabled = self.is_disabled;
-        let seen = self.refreshed_entry(state, service.id);
-        if is_disabled || seen.slots.len() < FILTER_SLOTS_MIN || service.rebalance.is_some() {
-            seen.settled_slots = None;
-            return seen.slots.clone();
+        let cached = self.refreshed_entry(state, service.id);
+        if is_disabled || cached.slots.len() < FILTER_SLOTS_MIN || service.rebalance.is_some() {
+            cached.settled_slots = None;
+            return cached.slots.clone();
         }
         let history = state.cluster().map_or(0, |cluster| cluster.settings.task_history_limit as usize);
-        let is_same = |rest: &SettledSlots| {
-            Arc::ptr_eq(&rest.service, service) && rest.history_limit == history && rest.checked_at <= now
+        let is_same = |settled: &SettledSlots| {
+            Arc::ptr_eq(&settled.service, service)
+                && settled.history_limit == history
+                && settled.checked_at <= now
         };
-        let mut rest = seen.settled_slots.take().filter(is_same).unwrap_or_else(|| SettledSlots {
+        let mut settled = cached.settled_slots.take().filter(is_same).unwrap_or_else(|| SettledSlots {
             service: service.clone(),
             history_limit: history,
             checked_at: now,
             unsettled: Arc::default(),
-            changed_slots: seen.slots.keys().copied().collect(),
+            changed_slots: cached.slots.keys().copied().collect(),
             nodes: OrdMap::new(),
             ineligible_nodes: Vec::new(),
         });
-        rest.checked_at = now;
+        settled.checked_at = now;
         // A slot with a single task can become settled only through a change, not through the passage of time.
         let has_settled =
             |tasks: &Vec<Arc<Task>>| tasks.len() > 1 && is_settled(service, history, tasks, now);
-        if !rest.changed_slots.is_empty() || rest.unsettled.values().any(has_settled) {
-            let unsettled = Arc::make_mut(&mut rest.unsettled);
+        if !settled.changed_slots.is_empty() || settled.unsettled.values().any(has_settled) {
+            let unsettled = Arc::make_mut(&mut settled.unsettled);
             unsettled.retain(|_, tasks| !has_settled(tasks));
-            for slot in std::mem::take(&mut rest.changed_slots) {
-                match seen.slots.get(&slot).filter(|tasks| !is_settled(service, history, tasks, now)) {
+            for slot in std::mem::take(&mut settled.changed_slots) {
+                match cached.slots.get(&slot).filter(|tasks| !is_settled(service, history, tasks, now)) {
                     Some(tasks) => drop(unsettled.insert(slot, tasks.clone())),
                     None => drop(unsettled.remove(&slot)),
                 }
             }
         }
-        if !rest.nodes.ptr_eq(state.node_map()) {
-            rest.nodes = state.node_map().clone();
-            rest.ineligible_nodes =
+        if !settled.nodes.ptr_eq(state.node_map()) {
+            settled.nodes = state.node_map().clone();
+            settled.ineligible_nodes =
                 state.nodes().filter(|node| needs_task_check(service, node)).map(|node| node.id).collect();
         }
-        let there = rest.ineligible_nodes.iter().flat_map(|node| state.tasks_on(*node));
-        let expelled = there.filter(|task| task.service == service.id).map(|task| task.slot);
-        let expelled = expelled.filter(|slot| !rest.unsettled.contains_key(slot));
+        let ineligible_tasks = settled.ineligible_nodes.iter().flat_map(|node| state.tasks_on(*node));
+        let expelled = ineligible_tasks.filter(|task| task.service == service.id).map(|task| task.slot);
+        let expelled = expelled.filter(|slot| !settled.unsettled.contains_key(slot));
         let expelled: Slots =
-            expelled.filter_map(|slot| Some((slot, seen.slots.get(&slot)?.clone()))).collect();
-        let mut found = rest.unsettled.clone();
+            expelled.filter_map(|slot| Some((slot, cached.slots.get(&slot)?.clone()))).collect();
+        let mut found = settled.unsettled.clone();
         if !expelled.is_empty() {
             Arc::make_mut(&mut found).extend(expelled);
         }
-        seen.settled_slots = Some(rest);
+        cached.settled_slots = Some(settled);
         found
     }
 
@@ -164,12 +166,12 @@ impl SlotCache {
     }
 
     fn refreshed_entry(&mut self, state: &State, service: ServiceId) -> &mut CachedService {
-        let seen = self.services.entry(service).or_default();
+        let cached = self.services.entry(service).or_default();
         let now = state.task_map(service);
-        if !seen.tasks.ptr_eq(&now) {
-            seen.sync_tasks(now);
+        if !cached.tasks.ptr_eq(&now) {
+            cached.sync_tasks(now);
         }
-        seen
+        cached
     }
 }
 
@@ -202,8 +204,8 @@ impl CachedService {
                 }
                 None => {}
             }
-            if let (Some(rest), Some(task)) = (&mut self.settled_slots, new.or(old)) {
-                rest.changed_slots.insert(task.slot);
+            if let (Some(settled), Some(task)) = (&mut self.settled_slots, new.or(old)) {
+                settled.changed_slots.insert(task.slot);
             }
         }
         self.tasks = now;
@@ -215,13 +217,14 @@ impl CachedService {
 fn is_settled(service: &Service, history: usize, tasks: &[Arc<Task>], now: Timestamp) -> bool {
     let mut live = tasks.iter().filter(|task| task.is_live());
     let (Some(task), None) = (live.next(), live.next()) else { return false };
-    let proved = |at: Timestamp| at.after(service.active_update_config().delay_between_slots()) <= now;
+    let has_delay_elapsed =
+        |at: Timestamp| at.after(service.active_update_config().delay_between_slots()) <= now;
     (task.observed, task.desired) == (Observed::Running, Desired::Running)
         && task.node.is_some()
         && task.note.is_empty()
         && task.spec_version == service.spec_version
         && tasks.len() <= 1 + history
-        && (tasks.len() == 1 || task.status.running_at.is_some_and(proved))
+        && (tasks.len() == 1 || task.status.running_at.is_some_and(has_delay_elapsed))
 }
 
 /// Whether tasks of a service on this node need to be examined.

@@ -35,11 +35,14 @@ pub(crate) fn open_slots(state: &State, service: ServiceId) -> Slots {
 pub(super) fn stop_duplicate_tasks(builder: &mut PlanBuilder, service: &Arc<Service>) {
     let fallback = Fallback::new(builder, service);
     for tasks in builder.unsettled_slots(service).values().filter(|tasks| tasks.len() > 1) {
-        let wanted = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
-        let (absent, present): (Vec<_>, Vec<_>) = wanted().cloned().partition(|t| builder.state().is_lost(t));
+        let wanted_tasks = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
+        let (absent, present): (Vec<_>, Vec<_>) =
+            wanted_tasks().cloned().partition(|t| builder.state().is_lost(t));
         let runs = |task: &Arc<Task>| task.observed == Observed::Running;
-        let beside = fallback.as_ref().filter(|it| it.runs_beside(builder.state(), tasks));
-        let kept = beside.map(|it| it.kept_tasks(builder.state(), &present)).filter(|kept| !kept.is_empty());
+        let concurrent_fallback = fallback.as_ref().filter(|it| it.runs_beside(builder.state(), tasks));
+        let kept = concurrent_fallback
+            .map(|it| it.kept_tasks(builder.state(), &present))
+            .filter(|kept| !kept.is_empty());
         let kept = match kept.or_else(|| start_first_pair(builder, service, &present)) {
             Some(kept) => kept,
             None => match preferred_task(&present) {
@@ -121,8 +124,8 @@ pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>)
                 builder.set_desired_state(task.id, Desired::Shutdown);
             }
         }
-        let done = service.spec.mode.is_job() && job::is_done(tasks);
-        if filled || done || !global::is_open(builder.state(), service, slot) {
+        let is_complete = service.spec.mode.is_job() && job::is_done(tasks);
+        if filled || is_complete || !global::is_open(builder.state(), service, slot) {
             continue;
         }
         if builder.state().runs_at_most_once(service)
@@ -142,8 +145,8 @@ pub(super) fn reconcile_slots(builder: &mut PlanBuilder, service: &Arc<Service>)
             RestartDecision::At(start) => {
                 let occupied = occupied.get_or_insert_with(|| builder.state().occupied_slots(service.id));
                 builder.create_task(service, slot, start, occupied);
-                for ended in tasks.iter().filter(|task| !task.is_live() && task.is_wanted()) {
-                    builder.set_desired_state(ended.id, Desired::Shutdown);
+                for exited_task in tasks.iter().filter(|task| !task.is_live() && task.is_wanted()) {
+                    builder.set_desired_state(exited_task.id, Desired::Shutdown);
                 }
             }
         }
@@ -168,11 +171,12 @@ pub(crate) fn was_interrupted(task: &Task) -> bool {
 
 /// Whether a slot stays empty permanently under its restart policy. `tasks` are oldest first.
 pub(crate) fn will_not_restart(service: &Service, tasks: &[Arc<Task>]) -> bool {
-    let ended = tasks.iter().all(|task| !task.is_live());
-    let done = service.spec.mode.is_job() && job::is_done(tasks);
-    let stable = tasks.last().filter(|_| ended).and_then(|last| retained_revision(service, last.slot, tasks));
-    ended
-        && !done
+    let all_exited = tasks.iter().all(|task| !task.is_live());
+    let is_complete = service.spec.mode.is_job() && job::is_done(tasks);
+    let stable =
+        tasks.last().filter(|_| all_exited).and_then(|last| retained_revision(service, last.slot, tasks));
+    all_exited
+        && !is_complete
         && restart::decide_restart(stable.as_ref().unwrap_or(service), tasks, Timestamp::default())
             == RestartDecision::Never
 }
@@ -192,15 +196,15 @@ pub(crate) fn has_finished(state: &State, service: &Service, tasks: &[Arc<Task>]
 /// Whether a task that replaced a long-running task exited immediately with 0. Unless another service waits for it to
 /// complete, this indicates a broken server, such as a process that has daemonized itself.
 pub(crate) fn has_exited_early(state: &State, service: &Service, task: &Task) -> bool {
-    let ran = |task: &Task| task.status.running_at.map(|since| task.status.at.since(since));
+    let uptime = |task: &Task| task.status.running_at.map(|since| task.status.at.since(since));
     let is_early = task.observed == Observed::Completed
-        && ran(task).is_none_or(|ran| ran < service.active_update_config().monitor);
+        && uptime(task).is_none_or(|uptime| uptime < service.active_update_config().monitor);
     if !is_early || !service.may_complete() {
         return false;
     }
     let older = || state.tasks_of(service.id).filter(|other| other.spec_version < task.spec_version);
     let before = older().filter(|other| other.slot == task.slot).max_by_key(|other| other.meta.number);
-    let was_stopped = before.is_some_and(|it| it.observed == Observed::Shutdown && ran(it).is_some());
+    let was_stopped = before.is_some_and(|it| it.observed == Observed::Shutdown && uptime(it).is_some());
     let is_awaited = |other: &Arc<Service>| {
         other.desired_spec().depends_on.get(&service.spec.name) == Some(&Condition::Completed)
     };
@@ -212,10 +216,11 @@ pub(crate) fn has_exited_early(state: &State, service: &Service, task: &Task) ->
 /// with them. A task on a lost node waits until the node returns or the slot gets another task.
 pub(super) fn start_prepared_tasks(builder: &mut PlanBuilder, id: ServiceId) {
     let Some(service) = builder.state().service(id).cloned() else { return };
-    let mut held: Vec<_> = builder.unsettled_slots(&service).values().flatten().cloned().collect();
-    held.retain(|task| task.desired == Desired::Ready && task.is_live() && !builder.state().is_lost(task));
-    held.sort_by_key(|task| task.id);
-    if held.is_empty() || update::awaits_all_stopped(builder.state(), &service) {
+    let mut prepared_tasks: Vec<_> = builder.unsettled_slots(&service).values().flatten().cloned().collect();
+    prepared_tasks
+        .retain(|task| task.desired == Desired::Ready && task.is_live() && !builder.state().is_lost(task));
+    prepared_tasks.sort_by_key(|task| task.id);
+    if prepared_tasks.is_empty() || update::awaits_all_stopped(builder.state(), &service) {
         return;
     }
     let mut occupied = builder.state().occupied_slots(id);
@@ -223,12 +228,12 @@ pub(super) fn start_prepared_tasks(builder: &mut PlanBuilder, id: ServiceId) {
         let state = builder.state();
         let collides = |task: &Task| {
             let next = |new: &Arc<Task>| new.slot == task.slot && new.id != task.id;
-            held.iter().any(|new| next(new) && data::has_write_conflict(state, task, &new.spec))
+            prepared_tasks.iter().any(|new| next(new) && data::has_write_conflict(state, task, &new.spec))
         };
-        let stays = |task: &&Arc<Task>| !update::is_outgoing(state, &service, task) || collides(task);
-        occupied = state.possibly_running_tasks(id).filter(stays).map(|task| task.slot).collect();
+        let occupies_slot = |task: &&Arc<Task>| !update::is_outgoing(state, &service, task) || collides(task);
+        occupied = state.possibly_running_tasks(id).filter(occupies_slot).map(|task| task.slot).collect();
     }
-    for task in held {
+    for task in prepared_tasks {
         if task.start_at > builder.now {
             builder.defer_until(WaitSubject::Slot(id, task.slot), task.start_at, WaitReason::Restart);
         } else if occupied.insert(task.slot) {

@@ -28,23 +28,23 @@ pub(super) fn stalled_slots(builder: &mut PlanBuilder, service: &Service, slots:
         // A spec that was rolled out completely is never the cause.
         return waiting.into_iter().map(|(slot, _)| slot).collect();
     }
-    let Some(good) = service.last_good_revision().filter(|_| !waiting.is_empty()) else {
+    let Some(last_good) = service.last_good_revision().filter(|_| !waiting.is_empty()) else {
         return BTreeSet::new();
     };
-    let ports = good.spec.endpoint.ports.iter().filter(|port| port.mode == PortMode::Host);
+    let ports = last_good.spec.endpoint.ports.iter().filter(|port| port.mode == PortMode::Host);
     let ports: Vec<_> = ports.filter_map(|port| Some((port.published?, port.protocol))).collect();
     let mut node_set = NodeSet::from_cache(builder);
     let state = builder.state();
     // Slots that may use the same nodes share one result. Slots bound to a node or to local data do not.
     let mut cache: BTreeMap<Option<Slot>, bool> = BTreeMap::new();
     let differ = service.spec.mode.is_global()
-        || good.spec.task.volumes().next().is_some()
+        || last_good.spec.task.volumes().next().is_some()
         || !state.volume_map().is_empty();
     let unschedulable = |(slot, task): (Slot, Arc<Task>)| {
-        let former = Task { spec: good.spec.task.clone(), spec_version: 0, ..Task::clone(&task) };
+        let previous_task = Task { spec: last_good.spec.task.clone(), spec_version: 0, ..Task::clone(&task) };
         let fits = cache
             .entry(differ.then_some(slot))
-            .or_insert_with(|| node_set.can_place(state, &former, ports.clone()));
+            .or_insert_with(|| node_set.can_place(state, &previous_task, ports.clone()));
         (!*fits || crate::quota::is_held(&task)).then_some(slot)
     };
     waiting.into_iter().filter_map(unschedulable).collect()

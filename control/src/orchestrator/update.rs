@@ -31,49 +31,49 @@ pub const AUTO_ROLLBACK_AUTHOR: &str = "rswarm";
 pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     let Some(service) = builder.state().service(id).cloned() else { return false };
     update_in_place(builder, &service);
-    let all = builder.unsettled_slots(&service);
-    let stalled = stalled_slots(builder, &service, &all);
+    let unsettled = builder.unsettled_slots(&service);
+    let stalled = stalled_slots(builder, &service, &unsettled);
     let status = service.update_status.clone().filter(|_| is_updating(&service));
     if let Some(status) = &status
-        && let Some(problem) = detect_failure(builder, &service, status, &all, &stalled)
+        && let Some(problem) = detect_failure(builder, &service, status, &unsettled, &stalled)
     {
         pause_or_roll_back(builder, &service, status.clone(), problem);
         return true;
     }
     let busy: Vec<Slot> =
-        all.iter().filter(|(_, t)| is_busy(builder, &service, t)).map(|(slot, _)| *slot).collect();
+        unsettled.iter().filter(|(_, t)| is_busy(builder, &service, t)).map(|(slot, _)| *slot).collect();
     // Unschedulable slots reduce how many tasks can leave a drained node, since those could be unschedulable too.
     let waiting = busy.iter().filter(|slot| stalled.contains(slot)).count();
     let busy = busy.len() - waiting;
-    let mut leaving: Vec<OutdatedSlot> = all
+    let mut outdated_slots: Vec<OutdatedSlot> = unsettled
         .iter()
         .filter_map(|(slot, tasks)| OutdatedSlot::from_slot(builder.state(), &service, *slot, tasks))
         .collect();
     // A task with the current spec that leaves a drained node has nothing to do with the update.
     let is_old = |task: &Arc<Task>| !is_current(builder.state(), &service, task);
-    let replaced = !leaving.iter().flat_map(|slot| &slot.tasks).any(is_old);
-    let over = replaced && busy == 0 && !awaits_first_start(builder.state(), &all, &stalled);
-    if let Some(status) = status.filter(|_| over)
-        && complete_update(builder, &service, status, &all, &stalled)
+    let replaced = !outdated_slots.iter().flat_map(|slot| &slot.tasks).any(is_old);
+    let is_finished = replaced && busy == 0 && !awaits_first_start(builder.state(), &unsettled, &stalled);
+    if let Some(status) = status.filter(|_| is_finished)
+        && complete_update(builder, &service, status, &unsettled, &stalled)
     {
-        return !leaving.is_empty();
+        return !outdated_slots.is_empty();
     }
-    leaving.retain(|slot| !slot.has_successor);
-    if is_updating(&service) && is_in_monitor_period(builder, &service, &all) {
-        leaving.retain(|slot| slot.must_move);
+    outdated_slots.retain(|slot| !slot.has_successor);
+    if is_updating(&service) && is_in_monitor_period(builder, &service, &unsettled) {
+        outdated_slots.retain(|slot| slot.must_move);
     }
     // Slots without a running task, or with an unhealthy one, come first.
-    leaving.sort_by_key(|slot| {
+    outdated_slots.sort_by_key(|slot| {
         (slot.is_running() && !slot.tasks.iter().any(|task| task.is_kept_unhealthy()), slot.slot)
     });
-    if service.ordering().is_some() && !leaving.is_empty() {
-        leaving.sort_by_key(|slot| (slot.is_serving(), std::cmp::Reverse(slot.slot)));
-        if ordered::is_degraded(builder.state(), &service, &all) {
+    if service.ordering().is_some() && !outdated_slots.is_empty() {
+        outdated_slots.sort_by_key(|slot| (slot.is_serving(), std::cmp::Reverse(slot.slot)));
+        if ordered::is_degraded(builder.state(), &service, &unsettled) {
             builder.record_wait(WaitSubject::Service(id), WaitReason::SlotOrder);
             let state = builder.state();
-            leaving.retain(|slot| {
+            outdated_slots.retain(|slot| {
                 slot.must_move
-                    || !(slot.is_serving() || ordered::awaits_proof(state, &service, &all[&slot.slot]))
+                    || !(slot.is_serving() || ordered::awaits_proof(state, &service, &unsettled[&slot.slot]))
             });
         }
     }
@@ -83,8 +83,8 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
     };
     let mut budget = width.saturating_sub(busy);
     let fallback = Fallback::new(builder, &service);
-    for slot in leaving {
-        let (tasks, fallback) = (&all[&slot.slot], fallback.as_ref());
+    for slot in outdated_slots {
+        let (tasks, fallback) = (&unsettled[&slot.slot], fallback.as_ref());
         let stops_first = service.active_update_config().order != UpdateOrder::StartFirst;
         let state = builder.state();
         let is_disrupted = |task: &Task| stops_first || volume_use::is_pinned(state, task);
@@ -98,8 +98,8 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
             .iter()
             .any(|task| task.status.running_at.is_some() || fallback.is_some_and(|it| it.is_starting(task)));
         let is_retry = awaits_recovery(state, &service, tasks);
-        let beside = fallback.filter(|it| it.runs_beside(state, tasks));
-        let interrupted = fallback.filter(|_| is_retry && beside.is_none());
+        let concurrent_fallback = fallback.filter(|it| it.runs_beside(state, tasks));
+        let interrupted = fallback.filter(|_| is_retry && concurrent_fallback.is_none());
         if let Some(due) = interrupted.and_then(|it| it.protected_until(&slot.tasks)) {
             builder.defer_until(WaitSubject::Slot(id, slot.slot), due, WaitReason::Restart);
             continue;
@@ -109,7 +109,7 @@ pub(super) fn advance_update(builder: &mut PlanBuilder, id: ServiceId) -> bool {
             let stable = retained_revision(&service, slot.slot, tasks);
             let paused = fallback.filter(|it| !replaces_outdated(&service) && it.fills(state, tasks));
             let revision = stable.as_ref().or(paused.map(|it| &it.stable)).unwrap_or(&service);
-            let holds_up = replace(builder, revision, &slot, tasks, beside);
+            let holds_up = replace(builder, revision, &slot, tasks, concurrent_fallback);
             // If the previous release never became healthy, try the new release in this slot before any other slot.
             let has_run = tasks.iter().any(|task| task.status.running_at.is_some());
             let is_trial = has_run && slot.tasks.iter().any(|task| task.observed == Observed::Starting);
@@ -131,7 +131,7 @@ fn update_in_place(builder: &mut PlanBuilder, service: &Arc<Service>) {
     let has_files = |task: &Task| {
         task.observed == Observed::Running || task.spec.payload_ids().eq(service.spec.task.payload_ids())
     };
-    let fits = |task: &Task| {
+    let can_update = |task: &Task| {
         task.is_live()
             && task.is_wanted()
             && has_files(task)
@@ -141,7 +141,7 @@ fn update_in_place(builder: &mut PlanBuilder, service: &Arc<Service>) {
             && task.spec.can_update_in_place_to(&service.spec.task)
     };
     let tasks = builder.unsettled_slots(service);
-    for task in tasks.values().flatten().filter(|task| fits(task)) {
+    for task in tasks.values().flatten().filter(|task| can_update(task)) {
         let state = builder.state();
         if !state.is_lost(task) && !is_drained(state, task) && has_capacity(state, service, task) {
             builder.propose(Change::UpdateInPlace { task: task.id, spec_version: service.spec_version });
@@ -152,9 +152,9 @@ fn update_in_place(builder: &mut PlanBuilder, service: &Arc<Service>) {
 /// Whether a task's node has capacity for the service's new reservations, besides those of its other tasks.
 fn has_capacity(state: &State, service: &Service, task: &Task) -> bool {
     let Some(node) = state.node_of_task(task) else { return false };
-    let (wanted, had) = (service.spec.task.total_reservations(), task.spec.total_reservations());
-    let others = state.tasks_on(node.id).filter(|other| other.is_live() && other.id != task.id);
-    let (cpus, memory) = others.fold((0_u64, 0_u64), |(cpus, memory), other| {
+    let (requested, current) = (service.spec.task.total_reservations(), task.spec.total_reservations());
+    let other_tasks = state.tasks_on(node.id).filter(|other| other.is_live() && other.id != task.id);
+    let (cpus, memory) = other_tasks.fold((0_u64, 0_u64), |(cpus, memory), other| {
         let reserved = other.spec.total_reservations();
         (cpus.saturating_add(reserved.nano_cpus), memory.saturating_add(reserved.memory_bytes))
     });
@@ -162,11 +162,11 @@ fn has_capacity(state: &State, service: &Service, task: &Task) -> bool {
         return false;
     }
     let capacity = node.description.capacity;
-    let fits = |used: u64, had: u64, wanted: u64, capacity: u64| {
-        wanted <= had || used.saturating_add(wanted) <= capacity
+    let fits = |used: u64, current: u64, requested: u64, capacity: u64| {
+        requested <= current || used.saturating_add(requested) <= capacity
     };
-    fits(cpus, had.nano_cpus, wanted.nano_cpus, capacity.nano_cpus)
-        && fits(memory, had.memory_bytes, wanted.memory_bytes, capacity.memory_bytes)
+    fits(cpus, current.nano_cpus, requested.nano_cpus, capacity.nano_cpus)
+        && fits(memory, current.memory_bytes, requested.memory_bytes, capacity.memory_bytes)
 }
 
 fn is_updating(service: &Service) -> bool {
@@ -193,19 +193,19 @@ struct OutdatedSlot {
 
 impl OutdatedSlot {
     fn from_slot(state: &State, service: &Service, slot: Slot, tasks: &[Arc<Task>]) -> Option<Self> {
-        let moving = replaces_outdated(service) && global::is_open(state, service, slot);
+        let should_update = replaces_outdated(service) && global::is_open(state, service, slot);
         let present = tasks.iter().filter(|task| task.is_live() && task.is_wanted() && !state.is_lost(task));
-        let (mut leaving, mut drained, mut has_successor) = (Vec::new(), false, false);
+        let (mut outgoing, mut drained, mut has_successor) = (Vec::new(), false, false);
         for task in present {
-            let there = must_leave_node(state, service, task);
-            if there || moving && !is_current(state, service, task) {
-                drained |= there;
-                leaving.push(task.clone());
+            let must_leave = must_leave_node(state, service, task);
+            if must_leave || should_update && !is_current(state, service, task) {
+                drained |= must_leave;
+                outgoing.push(task.clone());
             } else {
                 has_successor = true;
             }
         }
-        let tasks = leaving;
+        let tasks = outgoing;
         (!tasks.is_empty()).then_some(Self { slot, tasks, must_move: drained, has_successor })
     }
 
@@ -275,30 +275,30 @@ pub(crate) fn is_settled_on(state: &State, service: &Service, task: &Task) -> bo
 
 /// Creates a slot's next task, and stops the old task either now or once the new task runs. If the new spec has already
 /// failed in this slot, the restart policy decides whether to try again. Returns whether other slots must wait for this
-/// slot; they do not wait for a slot that failed. With `beside`, a fallback task that is still starting stays too.
+/// slot; they do not wait for a slot that failed. With `concurrent_fallback`, a fallback task that is still starting stays too.
 fn replace(
     builder: &mut PlanBuilder,
     service: &Service,
-    leaving: &OutdatedSlot,
+    outdated: &OutdatedSlot,
     tasks: &[Arc<Task>],
-    beside: Option<&Fallback<'_>>,
+    concurrent_fallback: Option<&Fallback<'_>>,
 ) -> bool {
-    if leaving.tasks.iter().any(|task| data::awaits_volume_move(builder.state(), task, true)) {
+    if outdated.tasks.iter().any(|task| data::awaits_volume_move(builder.state(), task, true)) {
         return true;
     }
-    let gone = |task: &Task| leaving.tasks.iter().any(|old| old.id == task.id);
+    let is_replaced = |task: &Task| outdated.tasks.iter().any(|old| old.id == task.id);
     let tried: Vec<_> = tasks
         .iter()
-        .filter(|task| task.spec_version == service.spec_version && !gone(task))
+        .filter(|task| task.spec_version == service.spec_version && !is_replaced(task))
         .cloned()
         .collect();
     let now = StartSchedule { not_before: builder.now, ..StartSchedule::default() };
-    let start = match (tried.is_empty(), leaving.tasks.last()) {
+    let start = match (tried.is_empty(), outdated.tasks.last()) {
         (true, Some(old)) => inherit_restart_counters(old, service.spec_version, now),
         _ => match restart::decide_restart(service, &tried, builder.now) {
             RestartDecision::At(start) => start,
             RestartDecision::Wait(until) => {
-                builder.defer_until(WaitSubject::Slot(service.id, leaving.slot), until, WaitReason::Restart);
+                builder.defer_until(WaitSubject::Slot(service.id, outdated.slot), until, WaitReason::Restart);
                 return false;
             }
             RestartDecision::Never => return false,
@@ -310,28 +310,29 @@ fn replace(
     let is_bound = |task: &Arc<Task>| {
         state.node_loss_policy(task) == OnNodeLoss::Wait && volume_use::is_pinned(state, task)
     };
-    let stays = leaving.must_move && leaving.tasks.iter().any(is_bound);
-    let is_kept =
-        |task: &Task| task.observed == Observed::Running || beside.is_some_and(|it| it.is_starting(task));
+    let is_pinned = outdated.must_move && outdated.tasks.iter().any(is_bound);
+    let is_kept = |task: &Task| {
+        task.observed == Observed::Running || concurrent_fallback.is_some_and(|it| it.is_starting(task))
+    };
     let overlaps = service.active_update_config().order == UpdateOrder::StartFirst
-        && leaving.tasks.iter().any(|task| is_kept(task))
-        && !stays
+        && outdated.tasks.iter().any(|task| is_kept(task))
+        && !is_pinned
         && crate::quota::allows_overlap(state, service);
-    for task in &leaving.tasks {
+    for task in &outdated.tasks {
         if !(overlaps && is_kept(task)) {
             builder.stop_or_remove_task(task);
         }
     }
     let collides =
-        leaving.tasks.iter().any(|old| data::has_write_conflict(builder.state(), old, &service.spec.task));
+        outdated.tasks.iter().any(|old| data::has_write_conflict(builder.state(), old, &service.spec.task));
     let occupied = match overlaps && !collides {
         true => OccupiedSlots::new(),
         false => builder.state().occupied_slots(service.id),
     };
-    builder.create_task(service, leaving.slot, start, &occupied);
+    builder.create_task(service, outdated.slot, start, &occupied);
     let first_try = start.failures == 0;
-    for ended in tried.iter().filter(|task| !task.is_live() && task.is_wanted()) {
-        builder.set_desired_state(ended.id, crate::model::Desired::Shutdown);
+    for exited_task in tried.iter().filter(|task| !task.is_live() && task.is_wanted()) {
+        builder.set_desired_state(exited_task.id, crate::model::Desired::Shutdown);
     }
     first_try
 }
@@ -391,25 +392,25 @@ pub(super) fn awaits_all_stopped(state: &State, service: &Service) -> bool {
 }
 
 /// Whether a task that must be replaced is on a lost node. Such a task is replaced when its node returns.
-fn has_outdated_on_lost_node(state: &State, service: &Service, all: &Slots) -> bool {
-    let mut kept = all.values().flatten().filter(|task| task.is_live() && task.is_wanted());
-    kept.any(|task| state.keeps_slot(task) && !is_current(state, service, task))
+fn has_outdated_on_lost_node(state: &State, service: &Service, slots: &Slots) -> bool {
+    let mut wanted_tasks = slots.values().flatten().filter(|task| task.is_live() && task.is_wanted());
+    wanted_tasks.any(|task| state.keeps_slot(task) && !is_current(state, service, task))
 }
 
 /// Whether the current spec has run in any slot. A rollback keeps the tasks that the update had not reached; they run
 /// the current spec although their spec version is older.
-fn has_ever_run(state: &State, service: &Service, all: &Slots) -> bool {
+fn has_ever_run(state: &State, service: &Service, slots: &Slots) -> bool {
     let is_kept = |task: &Task| task.is_live() && task.is_wanted() && !state.is_lost(task);
     let current = |task: &&Arc<Task>| {
         task.spec_version == service.spec_version || is_kept(task) && is_current(state, service, task)
     };
-    all.values().flatten().filter(current).any(|task| task.status.running_at.is_some())
+    slots.values().flatten().filter(current).any(|task| task.status.running_at.is_some())
 }
 
 /// Whether any slot has a task that may still start for the first time; `stalled` slots do not count.
-fn awaits_first_start(state: &State, all: &Slots, stalled: &BTreeSet<Slot>) -> bool {
-    let going = all.iter().filter(|(slot, _)| !stalled.contains(slot));
-    going.flat_map(|(_, tasks)| tasks).any(|task| {
+fn awaits_first_start(state: &State, slots: &Slots, stalled: &BTreeSet<Slot>) -> bool {
+    let progressing = slots.iter().filter(|(slot, _)| !stalled.contains(slot));
+    progressing.flat_map(|(_, tasks)| tasks).any(|task| {
         task.is_live()
             && task.is_wanted()
             && !state.is_lost(task)
@@ -420,7 +421,7 @@ fn awaits_first_start(state: &State, all: &Slots, stalled: &BTreeSet<Slot>) -> b
 
 /// Whether the first tasks with a new spec are still in their monitor period. Until one of them has run long
 /// enough, no other slot is replaced.
-fn is_in_monitor_period(builder: &mut PlanBuilder, service: &Service, all: &Slots) -> bool {
+fn is_in_monitor_period(builder: &mut PlanBuilder, service: &Service, slots: &Slots) -> bool {
     let update_config = service.active_update_config();
     if update_config.failure_action == FailureAction::Continue {
         return false;
@@ -433,7 +434,7 @@ fn is_in_monitor_period(builder: &mut PlanBuilder, service: &Service, all: &Slot
             && !state.is_lost(task)
             && is_current(state, service, task)
     };
-    let first = all.values().flatten().filter(runs).filter_map(|task| task.status.running_at).min();
+    let first = slots.values().flatten().filter(runs).filter_map(|task| task.status.running_at).min();
     match first.map(|first| first.after(update_config.monitor)).filter(|due| *due > builder.now) {
         Some(due) => {
             builder.defer_until(WaitSubject::Service(service.id), due, WaitReason::MonitorPeriod);
@@ -456,15 +457,15 @@ fn detect_failure(
     builder: &mut PlanBuilder,
     service: &Service,
     status: &UpdateStatus,
-    all: &Slots,
+    slots: &Slots,
     stalled: &BTreeSet<Slot>,
 ) -> Option<UpdateFailure> {
-    if let Some(failed) = too_many_failures(builder.state(), service, status, all) {
-        let (name, why) = (failed.name(), exit_reason(failed));
-        let why = format!("due to failure or early termination of task {name} ({}): {why}", failed.id);
-        return Some(UpdateFailure { reason: why, failed_task: Some(failed.id), timed_out: false });
+    if let Some(failed) = too_many_failures(builder.state(), service, status, slots) {
+        let (name, reason) = (failed.name(), exit_reason(failed));
+        let reason = format!("due to failure or early termination of task {name} ({}): {reason}", failed.id);
+        return Some(UpdateFailure { reason, failed_task: Some(failed.id), timed_out: false });
     }
-    let due = progress_deadline(builder.state(), service, status, all)?;
+    let due = progress_deadline(builder.state(), service, status, slots)?;
     let outdated = |task: &Arc<Task>| {
         task.is_live()
             && task.is_wanted()
@@ -472,11 +473,11 @@ fn detect_failure(
             && !is_current(builder.state(), service, task)
             && global::is_open(builder.state(), service, task.slot)
     };
-    let is_failing = all.values().any(|tasks| awaits_recovery(builder.state(), service, tasks));
-    let left = is_failing
-        || awaits_first_start(builder.state(), all, stalled)
-        || all.values().flatten().any(outdated);
-    if !left {
+    let is_failing = slots.values().any(|tasks| awaits_recovery(builder.state(), service, tasks));
+    let is_unfinished = is_failing
+        || awaits_first_start(builder.state(), slots, stalled)
+        || slots.values().flatten().any(outdated);
+    if !is_unfinished {
         return None;
     }
     if due > builder.now {
@@ -484,13 +485,13 @@ fn detect_failure(
         return None;
     }
     let deadline = service.active_update_config().progress_deadline;
-    let current = all.values().flatten().filter(|task| task.spec_version == service.spec_version);
+    let current = slots.values().flatten().filter(|task| task.spec_version == service.spec_version);
     let waiting = current.filter(|task| task.is_live() && task.status.running_at.is_none());
     let waiting = waiting.min_by_key(|task| task.meta.number);
-    let whose =
+    let waiting_note =
         waiting.map_or(String::new(), |task| format!("; task {} waits: {}", task.name(), task.status_text()));
-    let why = format!("because no task started within {}{whose}", format_seconds(deadline));
-    Some(UpdateFailure { reason: why, failed_task: waiting.map(|task| task.id), timed_out: true })
+    let reason = format!("because no task started within {}{waiting_note}", format_seconds(deadline));
+    Some(UpdateFailure { reason, failed_task: waiting.map(|task| task.id), timed_out: true })
 }
 
 /// When the update fails unless a task starts first; `None` without a progress deadline.
@@ -498,20 +499,21 @@ fn progress_deadline(
     state: &State,
     service: &Service,
     status: &UpdateStatus,
-    all: &Slots,
+    slots: &Slots,
 ) -> Option<Timestamp> {
     let update_config = service.active_update_config();
-    let firsts = || all.values().filter_map(|tasks| tasks.first());
+    let firsts = || slots.values().filter_map(|tasks| tasks.first());
     if update_config.progress_deadline.is_zero()
         || firsts().any(|task| data::moving_volume(state, service, task).is_some())
     {
         return None;
     }
-    let current = all.values().flatten().filter(|task| task.spec_version == service.spec_version);
-    let ran = current.filter_map(|task| task.status.running_at);
-    let present = all.values().flatten().filter(|task| task.is_live() && task.is_wanted());
+    let current = slots.values().flatten().filter(|task| task.spec_version == service.spec_version);
+    let start_times = current.filter_map(|task| task.status.running_at);
+    let present = slots.values().flatten().filter(|task| task.is_live() && task.is_wanted());
     let moved = firsts().filter_map(|task| data::last_volume_move_at(state, service, task));
-    let last = ran.chain(present.filter_map(|task| node_available_since(state, task))).chain(moved).max();
+    let last =
+        start_times.chain(present.filter_map(|task| node_available_since(state, task))).chain(moved).max();
     let last = status
         .since
         .max(last.unwrap_or_default())
@@ -552,20 +554,20 @@ fn too_many_failures<'a>(
     state: &State,
     service: &Service,
     status: &UpdateStatus,
-    all: &'a Slots,
+    slots: &'a Slots,
 ) -> Option<&'a Arc<Task>> {
     let update_config = service.active_update_config();
     if update_config.failure_action == FailureAction::Continue {
         return None;
     }
-    let made =
+    let is_from_update =
         |task: &Task| task.spec_version == service.spec_version && task.meta.created_at >= status.since;
-    let failed = |task: &&Arc<Task>| made(task) && has_failed_early(state, service, task);
-    let failures: Vec<_> = all.values().filter_map(|tasks| tasks.iter().find(failed)).collect();
+    let failed = |task: &&Arc<Task>| is_from_update(task) && has_failed_early(state, service, task);
+    let failures: Vec<_> = slots.values().filter_map(|tasks| tasks.iter().find(failed)).collect();
     let affected = |tasks: &&Vec<Arc<Task>>| {
-        tasks.iter().any(|task| made(task) || task.is_live() && !is_current(state, service, task))
+        tasks.iter().any(|task| is_from_update(task) || task.is_live() && !is_current(state, service, task))
     };
-    let allowed = all.values().filter(affected).count() * usize::from(update_config.max_failure_permille);
+    let allowed = slots.values().filter(affected).count() * usize::from(update_config.max_failure_permille);
     let last = failures.iter().max_by_key(|task| (task.status.at, task.meta.number));
     last.filter(|_| failures.len() * 1000 > allowed).copied()
 }
@@ -573,7 +575,7 @@ fn too_many_failures<'a>(
 /// Whether a task exited within the monitor period, or keeps running although it has never become healthy.
 fn has_failed_early(state: &State, service: &Service, task: &Task) -> bool {
     let monitor = service.active_update_config().monitor;
-    let early = task.status.running_at.is_none_or(|began| task.status.at.since(began) < monitor);
+    let early = task.status.running_at.is_none_or(|started_at| task.status.at.since(started_at) < monitor);
     match task.observed {
         _ if task.status.preempted_at.is_some() => false,
         _ if task.has_restarted_within(monitor) => true,
@@ -593,10 +595,10 @@ fn pause_or_roll_back(
     problem: UpdateFailure,
 ) {
     let UpdateFailure { reason: why, failed_task, timed_out } = problem;
-    let back = status.state == UpdateState::Updating
+    let should_roll_back = status.state == UpdateState::Updating
         && service.spec.update.failure_action == FailureAction::Rollback;
-    let mut but = String::new();
-    if back {
+    let mut rollback_note = String::new();
+    if should_roll_back {
         match rollback_target(builder.state(), service) {
             Ok((spec, endpoint)) => {
                 let message = format!("update rolled back {why}");
@@ -614,14 +616,14 @@ fn pause_or_roll_back(
                 });
                 return;
             }
-            Err(reason) => but = format!("; it cannot be rolled back: {reason}"),
+            Err(reason) => rollback_note = format!("; it cannot be rolled back: {reason}"),
         }
     }
-    let (what, state) = match status.state {
+    let (operation, state) = match status.state {
         UpdateState::RollbackStarted => ("rollback", UpdateState::RollbackPaused),
         _ => ("update", UpdateState::Paused),
     };
-    let message = format!("{what} paused {why}{but}");
+    let message = format!("{operation} paused {why}{rollback_note}");
     propose_status(builder, service, UpdateStatus { state, message, failed_task, timed_out, ..status });
 }
 
@@ -630,13 +632,18 @@ fn rollback_target(
     state: &State,
     service: &Service,
 ) -> Result<(crate::model::ServiceSpec, crate::model::Endpoint), String> {
-    let good = service.last_good_revision().ok_or("the service has no previous spec")?;
-    if let Some(network) = state.unusable_network(&good.spec) {
+    let last_good = service.last_good_revision().ok_or("the service has no previous spec")?;
+    if let Some(network) = state.unusable_network(&last_good.spec) {
         return Err(format!("its network {network} is gone"));
     }
-    let endpoint =
-        allocator::allocate_endpoint(state, service.id, service.meta.number, &good.spec, &service.endpoint)?;
-    Ok((good.spec.clone(), endpoint))
+    let endpoint = allocator::allocate_endpoint(
+        state,
+        service.id,
+        service.meta.number,
+        &last_good.spec,
+        &service.endpoint,
+    )?;
+    Ok((last_good.spec.clone(), endpoint))
 }
 
 /// Completes an update that has nothing left to replace, after the monitor period of the last new tasks.
@@ -645,14 +652,14 @@ fn complete_update(
     builder: &mut PlanBuilder,
     service: &Service,
     status: UpdateStatus,
-    all: &Slots,
+    slots: &Slots,
     stalled: &BTreeSet<Slot>,
 ) -> bool {
     // If the spec has not run anywhere because no node is available, the update stays in progress until its deadline,
     // so that its first tasks are still monitored if a node becomes available.
-    let waits = !stalled.is_empty() || has_outdated_on_lost_node(builder.state(), service, all);
-    if waits && !has_ever_run(builder.state(), service, all) {
-        match progress_deadline(builder.state(), service, &status, all) {
+    let is_waiting = !stalled.is_empty() || has_outdated_on_lost_node(builder.state(), service, slots);
+    if is_waiting && !has_ever_run(builder.state(), service, slots) {
+        match progress_deadline(builder.state(), service, &status, slots) {
             Some(due) if due <= builder.now => {}
             Some(due) => {
                 builder.defer_until(WaitSubject::Service(service.id), due, WaitReason::Deadline);
@@ -661,7 +668,7 @@ fn complete_update(
             None => return false,
         }
     }
-    let newest = all
+    let newest = slots
         .values()
         .flatten()
         .filter(|task| task.is_live() && task.spec_version == service.spec_version)
@@ -697,10 +704,13 @@ fn propose_status(builder: &mut PlanBuilder, service: &Service, status: UpdateSt
 pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId> {
     let mut unblocked = BTreeSet::new();
     let mut stuck = Vec::new();
-    let waits =
+    let is_unschedulable =
         |task: &&Arc<Task>| task.observed == Observed::Pending && task.is_wanted() && !task.note.is_empty();
-    for new in
-        builder.state().unscheduled_tasks().filter(waits).filter(|task| task.status.nominated_node.is_none())
+    for new in builder
+        .state()
+        .unscheduled_tasks()
+        .filter(is_unschedulable)
+        .filter(|task| task.status.nominated_node.is_none())
     {
         let service = builder.state().service(new.service).filter(|it| it.traffic_split().is_none());
         let Some(service) = service.filter(|s| s.active_update_config().order == UpdateOrder::StartFirst)
@@ -732,7 +742,8 @@ pub(crate) fn resolve_deadlocks(builder: &mut PlanBuilder) -> BTreeSet<ServiceId
         } else if for_others.is_none() {
             // The freed capacity could instead go to another slot of this service, which has been waiting longer
             // because its node is offline.
-            let would_get_capacity = |task: &Arc<Task>| task.service == old.service && waits(&task);
+            let would_get_capacity =
+                |task: &Arc<Task>| task.service == old.service && is_unschedulable(&task);
             let mut waiting = builder.state().unscheduled_tasks().filter(|task| would_get_capacity(task));
             let is_placed = |task: &Arc<Task>| trial.state().task(task.id).is_some_and(|t| t.node.is_some());
             for_others = waiting.any(is_placed).then_some(old);

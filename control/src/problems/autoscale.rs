@@ -27,7 +27,7 @@ pub(super) fn autoscale_problems(state: &State) -> Vec<Problem> {
     let problems = services.filter_map(|service| {
         let conflict = || autoscale::conflict(state, service).filter(|_| service.pending.is_none());
         let message = autoscale::suspension(service)
-            .or_else(|| conflict().map(|why| format!("autoscaling is paused: {why}")))
+            .or_else(|| conflict().map(|reason| format!("autoscaling is paused: {reason}")))
             .or_else(|| (*unsupported).clone())
             .or_else(|| full_quota(service))?;
         Some(Problem {

@@ -16,11 +16,11 @@ pub(super) fn backup_problems(state: &State, now: Timestamp) -> Vec<Problem> {
 }
 
 fn policy_problems(policy: &BackupPolicy, now: WallTime) -> Vec<Problem> {
-    let what = policy.describe();
-    let mut found = Vec::new();
+    let description = policy.describe();
+    let mut problems = Vec::new();
     let mut add = |severity, since: Option<WallTime>, message| {
         let (since, command) = (since.map(|since| Timestamp(since.0)), policy.command("inspect"));
-        found.push(Problem {
+        problems.push(Problem {
             severity,
             kind: Kind::Backup,
             subject: match policy.volume.as_str() {
@@ -37,15 +37,18 @@ fn policy_problems(policy: &BackupPolicy, now: WallTime) -> Vec<Problem> {
         add(
             Severity::Warning,
             Some(last.finished_at),
-            format!("the last backup of {what} {outcome}: {}", last.error),
+            format!("the last backup of {description} {outcome}: {}", last.error),
         );
     }
     if let Some(since) = overdue_since(policy, now) {
         let mut message = match &policy.last_stored {
             Some(last) => {
-                format!("the backup of {what} is overdue; the newest is from {}", format_utc(last.started_at))
+                format!(
+                    "the backup of {description} is overdue; the newest is from {}",
+                    format_utc(last.started_at)
+                )
             }
-            None => format!("the backup of {what} is overdue; none has been stored yet"),
+            None => format!("the backup of {description} is overdue; none has been stored yet"),
         };
         if let Some(run) = &policy.run {
             let (start, cancel) = (format_utc(run.started_at), policy.command("cancel"));
@@ -54,21 +57,23 @@ fn policy_problems(policy: &BackupPolicy, now: WallTime) -> Vec<Problem> {
         add(Severity::Degraded, Some(since), message);
     }
     if !policy.suspended.is_empty() {
-        let (why, resume) = (&policy.suspended, policy.command("resume"));
+        let (reason, resume) = (&policy.suspended, policy.command("resume"));
         add(
             Severity::Warning,
             None,
-            format!("backups of {what} are suspended ({why}); `{resume}` resumes them"),
+            format!("backups of {description} are suspended ({reason}); `{resume}` resumes them"),
         );
     }
     for it in &policy.repositories {
         if it.is_lost {
             let (place, run) = (&it.destination, policy.command("run"));
-            let message =
-                format!("the backups of {what} in {place} are gone; check the destination, then run `{run}`");
+            let message = format!(
+                "the backups of {description} in {place} are gone; check the destination, then run `{run}`"
+            );
             add(Severity::Warning, None, message);
         } else if !it.damage.is_empty() && now < it.damaged_at.after(DAMAGE_REPORT_PERIOD) {
-            let message = format!("the backups of {what} in {} were damaged: {}", it.destination, it.damage);
+            let message =
+                format!("the backups of {description} in {} were damaged: {}", it.destination, it.damage);
             add(Severity::Warning, Some(it.damaged_at), message);
         }
     }
@@ -77,8 +82,8 @@ fn policy_problems(policy: &BackupPolicy, now: WallTime) -> Vec<Problem> {
         add(
             Severity::Warning,
             Some(verified.at),
-            format!("backup {id} of {what} in {} failed verification: {error}", verified.destination),
+            format!("backup {id} of {description} in {} failed verification: {error}", verified.destination),
         );
     }
-    found
+    problems
 }

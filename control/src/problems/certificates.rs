@@ -17,18 +17,24 @@ const EXPIRY_WARNING_SECS_MAX: u64 = 90 * 24 * 3600;
 
 /// Reports the root certificate or a node certificate if it is about to expire. `valid` is in seconds since the epoch.
 pub fn expiry_problem(subject: Subject, valid: &Range<u64>, now: Timestamp) -> Option<Problem> {
-    let life = valid.end.saturating_sub(valid.start);
-    let near = valid.end.saturating_sub((life / 100 * EXPIRY_WARNING_PERCENT).min(EXPIRY_WARNING_SECS_MAX));
+    let lifetime = valid.end.saturating_sub(valid.start);
+    let warn_at =
+        valid.end.saturating_sub((lifetime / 100 * EXPIRY_WARNING_PERCENT).min(EXPIRY_WARNING_SECS_MAX));
     let seconds = now.0 / 1000;
-    if seconds < near {
+    if seconds < warn_at {
         return None;
     }
     let is_root = subject == Subject::Cluster;
-    let what = if is_root { "the root certificate" } else { "its certificate" };
-    let (severity, since, text) = match valid.end.checked_sub(seconds).filter(|left| *left > 0) {
-        Some(left) => (Severity::Warning, near, format!("{what} expires in {}", format_duration(left))),
-        None => (Severity::Outage, valid.end, format!("{what} has expired")),
-    };
+    let description = if is_root { "the root certificate" } else { "its certificate" };
+    let (severity, since, text) =
+        match valid.end.checked_sub(seconds).filter(|remaining_secs| *remaining_secs > 0) {
+            Some(remaining_secs) => (
+                Severity::Warning,
+                warn_at,
+                format!("{description} expires in {}", format_duration(remaining_secs)),
+            ),
+            None => (Severity::Outage, valid.end, format!("{description} has expired")),
+        };
     let (text, command) = match is_root {
         true => (text, "rswarm ca --rotate"),
         false => (format!("{text} and could not be renewed; check the daemon log"), "journalctl -u rswarm"),
@@ -48,22 +54,26 @@ pub fn expiry_problem(subject: Subject, valid: &Range<u64>, now: Timestamp) -> O
 const USER_CERT_WARNING_SECS_MAX: u64 = 30 * 24 * 3600;
 
 /// Reports expiring user-provided certificates, unless all their hosts are covered by certificates that expire later.
-pub fn user_certificate_problems(all: &[HostsCertificate], now: Timestamp) -> Vec<Problem> {
+pub fn user_certificate_problems(certificates: &[HostsCertificate], now: Timestamp) -> Vec<Problem> {
     let seconds = now.0 / 1000;
-    let problem = |own: &HostsCertificate| {
-        let Range { start, end } = own.validity;
-        let near = end.saturating_sub(
+    let problem = |certificate: &HostsCertificate| {
+        let Range { start, end } = certificate.validity;
+        let warn_at = end.saturating_sub(
             (end.saturating_sub(start) / 100 * EXPIRY_WARNING_PERCENT).min(USER_CERT_WARNING_SECS_MAX),
         );
-        let has_other = |host| all.iter().any(|other| other.validity.end > end && other.hosts.contains(host));
-        if own.is_renewed || seconds < near || own.hosts.iter().all(has_other) {
+        let has_other =
+            |host| certificates.iter().any(|other| other.validity.end > end && other.hosts.contains(host));
+        if certificate.is_renewed || seconds < warn_at || certificate.hosts.iter().all(has_other) {
             return None;
         }
-        let (severity, since, state) = match end.checked_sub(seconds).filter(|left| *left > 0) {
-            Some(left) => (Severity::Warning, near, format!("expires in {}", format_duration(left))),
-            None => (Severity::Degraded, end, "has expired".into()),
-        };
-        let (hosts, secret) = (own.hosts.join(", "), &own.secret);
+        let (severity, since, state) =
+            match end.checked_sub(seconds).filter(|remaining_secs| *remaining_secs > 0) {
+                Some(remaining_secs) => {
+                    (Severity::Warning, warn_at, format!("expires in {}", format_duration(remaining_secs)))
+                }
+                None => (Severity::Degraded, end, "has expired".into()),
+            };
+        let (hosts, secret) = (certificate.hosts.join(", "), &certificate.secret);
         Some(Problem {
             severity,
             kind: Kind::Certificate,
@@ -73,7 +83,7 @@ pub fn user_certificate_problems(all: &[HostsCertificate], now: Timestamp) -> Ve
             command: format!("rswarm secret inspect {secret}"),
         })
     };
-    all.iter().filter_map(problem).collect()
+    certificates.iter().filter_map(problem).collect()
 }
 
 /// Reports a certificate that gateways cannot use. Earlier versions could store such certificates.
@@ -109,20 +119,20 @@ fn order_failure_problem(state: &State, certificate: &HostCertificate, now: Time
     if is_covered || failure.next_at().after(FAILURE_RETENTION) < now {
         return None;
     }
-    let (host, left) = (&certificate.host, certificate.expires_at.since(now).as_secs());
-    let (severity, state) = match left {
-        _ if left == 0 || !crate::certificates::certificate_exists(state, certificate) => {
+    let (host, remaining_secs) = (&certificate.host, certificate.expires_at.since(now).as_secs());
+    let (severity, state) = match remaining_secs {
+        _ if remaining_secs == 0 || !crate::certificates::certificate_exists(state, certificate) => {
             (Severity::Degraded, format!("{host} has no certificate"))
         }
         _ if certificate.is_requested || certificate.renew_at > now => {
             (Severity::Warning, format!("the certificate for {host} cannot be replaced"))
         }
         // A short-lived certificate would expire before renewal has been failing for days, so report it earlier.
-        _ if !failure.is_persistent() && left > 3 * 86_400 => return None,
+        _ if !failure.is_persistent() && remaining_secs > 3 * 86_400 => return None,
         _ => {
             let text = format!(
                 "the certificate for {host} expires in {} and cannot be renewed",
-                format_duration(left)
+                format_duration(remaining_secs)
             );
             (Severity::Warning, text)
         }

@@ -11,11 +11,11 @@ use crate::unschedulable;
 const OVERLAPS_MAX: usize = 2;
 
 /// Replaces the problems of runs with at most one problem for each cron job.
-pub(super) fn summarize_runs(state: &State, found: &mut Vec<Problem>, now: Timestamp) {
+pub(super) fn summarize_runs(state: &State, problems: &mut Vec<Problem>, now: Timestamp) {
     let is_of_run = |problem: &mut Problem| matches!(problem.subject, Subject::Service(_, id) if state.service(id).is_some_and(|it| it.run_of.is_some()));
-    let mut of_runs: Vec<Problem> = found.extract_if(.., is_of_run).collect();
+    let mut of_runs: Vec<Problem> = problems.extract_if(.., is_of_run).collect();
     of_runs.sort();
-    found.extend(state.cron_jobs().filter_map(|job| {
+    problems.extend(state.cron_jobs().filter_map(|job| {
         let degraded = blocked_run(state, job, &of_runs).or_else(|| bad_result(job));
         let severity = if degraded.is_some() { Severity::Degraded } else { Severity::Warning };
         let (run, message) = degraded.or_else(|| overrun(job)).or_else(|| recent_miss(job))?;
@@ -32,7 +32,7 @@ pub(super) fn summarize_runs(state: &State, found: &mut Vec<Problem>, now: Times
 
 fn blocked_run<'a>(state: &State, job: &'a CronJob, of_runs: &[Problem]) -> Option<(&'a CronRun, String)> {
     job.active_runs().find_map(|run| {
-        let why = match run.service {
+        let reason = match run.service {
             Some(id) => {
                 let problem = of_runs
                     .iter()
@@ -66,7 +66,7 @@ fn blocked_run<'a>(state: &State, job: &'a CronJob, of_runs: &[Problem]) -> Opti
                 )
             }
         };
-        Some((run, format!("a run is blocked: {why}")))
+        Some((run, format!("a run is blocked: {reason}")))
     })
 }
 
@@ -82,16 +82,16 @@ fn bad_result(job: &CronJob) -> Option<(&CronRun, String)> {
 /// Reports missed times until a run succeeds that was due after the outage. The catch-up run does not count.
 fn recent_miss(job: &CronJob) -> Option<(&CronRun, String)> {
     let missed = job.history.iter().rfind(|run| run.state == CronRunState::Missed)?;
-    let mut later = job.history.iter().filter(|run| Some(run.scheduled_at) > missed.finished_at);
-    later.all(|run| run.state != CronRunState::Succeeded).then(|| (missed, missed.message.clone()))
+    let mut later_runs = job.history.iter().filter(|run| Some(run.scheduled_at) > missed.finished_at);
+    later_runs.all(|run| run.state != CronRunState::Succeeded).then(|| (missed, missed.message.clone()))
 }
 
 /// Reports runs that take so much longer than the schedule's interval that they may hang.
 fn overrun(job: &CronJob) -> Option<(&CronRun, String)> {
     let active = job.active_runs().next()?;
     let streak = |state| {
-        let ended = job.history.iter().rev().filter(|run| !run.is_active());
-        let recent = ended
+        let finished_runs = job.history.iter().rev().filter(|run| !run.is_active());
+        let recent = finished_runs
             .take_while(|run| state == CronRunState::Replaced || Some(run.scheduled_at) > active.started_at);
         recent.take_while(|run| run.state == state).count()
     };

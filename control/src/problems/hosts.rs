@@ -11,18 +11,18 @@ use std::collections::BTreeMap;
 const NAMES_MAX: usize = 3;
 
 pub(super) fn condition_problems(state: &State) -> Vec<Problem> {
-    let mut found = Vec::new();
+    let mut problems = Vec::new();
     for node in state.nodes() {
         let subject = || Subject::Node(node.hostname.clone(), node.id);
-        found.extend(
+        problems.extend(
             conditions::active_conditions(state, node)
                 .map(|condition| condition_problem(Some(state), subject(), condition)),
         );
     }
-    found.extend(state.nodes().filter_map(|node| outdated_overlay(state, node)));
+    problems.extend(state.nodes().filter_map(|node| outdated_overlay(state, node)));
     let overlaps = subnet_overlaps(state, state.nodes().map(AsRef::as_ref));
-    found.extend(overlaps.iter().map(|condition| condition_problem(None, Subject::Cluster, condition)));
-    found
+    problems.extend(overlaps.iter().map(|condition| condition_problem(None, Subject::Cluster, condition)));
+    problems
 }
 
 /// Admission rejects these features while a node is too old, but such a node can join later.

@@ -16,7 +16,7 @@ pub(super) fn manifest_problems(state: &State, now: Timestamp) -> impl Iterator<
         }
         let since = it.deferred_at.filter(|at| now.since(*at) > DEFERRAL_MAX);
         let blocked = Some(it.blocked.as_str()).filter(|it| !it.is_empty());
-        let why = blocked.or(since.map(
+        let reason = blocked.or(since.map(
             |_| "the leader cannot start its rollout; repeat the change with `kubectl replace` to see why",
         ))?;
         Some(Problem {
@@ -24,7 +24,10 @@ pub(super) fn manifest_problems(state: &State, now: Timestamp) -> impl Iterator<
             kind: Kind::Manifest,
             subject: subject(it),
             since,
-            message: format!("{}/{} in namespace {} is not in effect: {why}", it.kind, it.name, it.namespace),
+            message: format!(
+                "{}/{} in namespace {} is not in effect: {reason}",
+                it.kind, it.name, it.namespace
+            ),
             command: format!("kubectl describe -n {} {}/{}", it.namespace, it.kind.to_lowercase(), it.name),
         })
     })
@@ -41,7 +44,7 @@ fn subject(manifest: &Manifest) -> Subject {
 fn pending_deletion(state: &State, manifest: &Manifest, now: Timestamp) -> Option<Problem> {
     let Manifest { namespace, kind, name, .. } = manifest;
     let since = manifest.deleted_at.filter(|at| kind != "Namespace" || now.since(*at) > DEFERRAL_MAX)?;
-    let (scope, place) = match namespace.as_str() {
+    let (scope, location) = match namespace.as_str() {
         "" => Default::default(),
         _ => (format!(" -n {namespace}"), format!(" in namespace {namespace}")),
     };
@@ -59,7 +62,9 @@ fn pending_deletion(state: &State, manifest: &Manifest, now: Timestamp) -> Optio
         kind: Kind::Manifest,
         subject: subject(manifest),
         since: Some(since),
-        message: format!("{kind}/{name}{place} is deleted as soon as {condition}; apply it again to keep it"),
+        message: format!(
+            "{kind}/{name}{location} is deleted as soon as {condition}; apply it again to keep it"
+        ),
         command: format!("kubectl describe{scope} {}/{name}", kind.to_lowercase()),
     })
 }

@@ -155,30 +155,30 @@ pub struct Problems {
 
 impl Problems {
     /// Sorts and counts the problems, and limits the list.
-    pub fn from_unsorted(mut all: Vec<Problem>) -> Self {
-        all.sort();
+    pub fn from_unsorted(mut problems: Vec<Problem>) -> Self {
+        problems.sort();
         let mut counts = BTreeMap::new();
-        for problem in &all {
+        for problem in &problems {
             *counts.entry(problem.kind).or_default() += 1;
         }
-        all.truncate(LISTED_MAX);
-        Self { listed: all, counts }
+        problems.truncate(LISTED_MAX);
+        Self { listed: problems, counts }
     }
 }
 
 /// The problems that the replicated state shows, unsorted; see [`Problems::from_unsorted`].
 pub fn collect_problems(state: &State, now: Timestamp) -> Vec<Problem> {
-    let mut found = nodes::node_problems(state, now);
-    found.extend(alerts::delivery_problems(state));
-    found.extend(autolock::autolock_problems(state));
-    found.extend(hosts::condition_problems(state));
-    found.extend(services::all_service_problems(state, now));
-    found.extend(state.services().filter_map(|service| updates::update_problem(state, service, now)));
-    found.extend(volumes::all_volume_problems(state));
-    found.extend(backups::backup_problems(state, now));
-    found.extend(state.syncs().flat_map(|sync| sync_problems(state, sync, now)));
-    found.extend(certificates::issuance_problems(state, now));
-    found.extend(state.services().filter_map(|service| {
+    let mut problems = nodes::node_problems(state, now);
+    problems.extend(alerts::delivery_problems(state));
+    problems.extend(autolock::autolock_problems(state));
+    problems.extend(hosts::condition_problems(state));
+    problems.extend(services::all_service_problems(state, now));
+    problems.extend(state.services().filter_map(|service| updates::update_problem(state, service, now)));
+    problems.extend(volumes::all_volume_problems(state));
+    problems.extend(backups::backup_problems(state, now));
+    problems.extend(state.syncs().flat_map(|sync| sync_problems(state, sync, now)));
+    problems.extend(certificates::issuance_problems(state, now));
+    problems.extend(state.services().filter_map(|service| {
         let name = &service.spec.name;
         Some(Problem {
             message: crate::api_programs::unenforced_role_warning(&service.spec)?,
@@ -189,11 +189,11 @@ pub fn collect_problems(state: &State, now: Timestamp) -> Vec<Problem> {
             command: format!("rswarm service update --force {name}"),
         })
     }));
-    cron::summarize_runs(state, &mut found, now);
-    found.extend(autoscale::autoscale_problems(state));
-    found.extend(manifests::manifest_problems(state, now));
-    found.extend(namespaces::namespace_problems(state, None));
-    found
+    cron::summarize_runs(state, &mut problems, now);
+    problems.extend(autoscale::autoscale_problems(state));
+    problems.extend(manifests::manifest_problems(state, now));
+    problems.extend(namespaces::namespace_problems(state, None));
+    problems
 }
 
 /// Number of tasks that are running and should be. Tasks on lost nodes and runs of cron jobs are excluded.

@@ -13,13 +13,13 @@ const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(60);
 const NAMES_MAX: usize = 5;
 
 pub(super) fn node_problems(state: &State, now: Timestamp) -> Vec<Problem> {
-    let mut found: Vec<Problem> =
+    let mut problems: Vec<Problem> =
         state.nodes().filter_map(|node| liveness_problem(state, node, now)).collect();
-    found.extend(state.nodes().filter_map(|node| membership_problem(node)));
-    found.extend(state.nodes().filter_map(|node| drain_problem(state, node)));
-    found.extend(rescheduling_pause_problem(state, now));
-    found.extend(ca_rotation_problem(state));
-    found
+    problems.extend(state.nodes().filter_map(|node| membership_problem(node)));
+    problems.extend(state.nodes().filter_map(|node| drain_problem(state, node)));
+    problems.extend(rescheduling_pause_problem(state, now));
+    problems.extend(ca_rotation_problem(state));
+    problems
 }
 
 fn new_problem(node: &Node, severity: Severity, kind: Kind, since: Timestamp, text: String) -> Problem {
@@ -84,20 +84,20 @@ fn drain_problem(state: &State, node: &Node) -> Option<Problem> {
     if node.availability != Availability::Drain {
         return None;
     }
-    let left = drain::remaining_tasks(state, node.id);
-    let first = left.first()?;
-    let more = match left.len() - 1 {
+    let remaining = drain::remaining_tasks(state, node.id);
+    let first = remaining.first()?;
+    let suffix = match remaining.len() - 1 {
         0 => String::new(),
-        more => format!("; and {more} more"),
+        suffix => format!("; and {suffix} more"),
     };
-    let text = format!("is drained but still has {}: {}{more}", first.name, first.message);
+    let text = format!("is drained but still has {}: {}{suffix}", first.name, first.message);
     Some(new_problem(node, Severity::Warning, Kind::Drain, node.meta.updated_at, text))
 }
 
 fn rescheduling_pause_problem(state: &State, now: Timestamp) -> Option<Problem> {
     let rescheduling_pause = liveness::rescheduling_pause_from_state(state, now)
         .filter(|rescheduling_pause| rescheduling_pause.until.is_none())?;
-    let (silent, nodes, hold) = (
+    let (silent, nodes, pause_secs) = (
         rescheduling_pause.unresponsive_nodes,
         rescheduling_pause.nodes,
         liveness::RESCHEDULING_PAUSE.as_secs(),
@@ -108,14 +108,14 @@ fn rescheduling_pause_problem(state: &State, now: Timestamp) -> Option<Problem> 
         true => (
             format!(
                 "{silent} of {nodes} nodes have not rejoined since the cluster was re-created: their tasks will be \
-                 rescheduled after {hold} s, or as soon as you remove the nodes"
+                 rescheduled after {pause_secs} s, or as soon as you remove the nodes"
             ),
             "rswarm node ls",
         ),
         false => (
             format!(
                 "{silent} of {nodes} nodes stopped responding at the same time, which suggests a network failure: \
-                 rescheduling is paused for {hold} s"
+                 rescheduling is paused for {pause_secs} s"
             ),
             "rswarm network doctor",
         ),
@@ -136,18 +136,18 @@ fn ca_rotation_problem(state: &State) -> Option<Problem> {
     let awaited = rotation.pending_nodes.iter().filter_map(|node| state.node(*node));
     let unreachable: Vec<&str> =
         awaited.filter(|node| node.status != NodeStatus::Ready).map(|node| node.hostname.as_str()).collect();
-    let named = unreachable.iter().take(NAMES_MAX).copied().collect::<Vec<_>>().join(", ");
-    let named = match unreachable.len().saturating_sub(NAMES_MAX) {
+    let node_list = unreachable.iter().take(NAMES_MAX).copied().collect::<Vec<_>>().join(", ");
+    let node_list = match unreachable.len().saturating_sub(NAMES_MAX) {
         _ if unreachable.is_empty() => return None,
-        0 => named,
-        more => format!("{named} and {more} more"),
+        0 => node_list,
+        more => format!("{node_list} and {more} more"),
     };
     Some(Problem {
         severity: Severity::Warning,
         kind: Kind::Rotation,
         subject: Subject::Cluster,
         since: Some(rotation.began_at),
-        message: format!("CA rotation is waiting for {named}; the old root certificate is still trusted"),
+        message: format!("CA rotation is waiting for {node_list}; the old root certificate is still trusted"),
         command: "rswarm ca".into(),
     })
 }

@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 /// the same problem, it is listed once.
 pub fn route_problems(state: &State, certificates: &[HostsCertificate], now: Timestamp) -> Vec<Problem> {
     let Some(settings) = state.cluster().map(|cluster| &cluster.settings) else { return Vec::new() };
-    let all = http::routed_services(state);
-    let inspector = RouteInspector::new(state, settings, &all, certificates, now);
-    let mut found = Vec::new();
+    let services = http::routed_services(state);
+    let inspector = RouteInspector::new(state, settings, &services, certificates, now);
+    let mut problems = Vec::new();
     let mut add = |service: &crate::model::Service, severity, kind, text| {
         let subject = Subject::Service(service.spec.name.clone(), service.id);
-        found.push(Problem {
+        problems.push(Problem {
             severity,
             kind,
             subject,
@@ -25,7 +25,7 @@ pub fn route_problems(state: &State, certificates: &[HostsCertificate], now: Tim
             command: "rswarm http ls".into(),
         });
     };
-    for routed in &all {
+    for routed in &services {
         let mut rules: BTreeMap<RouteProblem, Vec<String>> = BTreeMap::new();
         for route in &routed.routes {
             let has_failed_order = || {
@@ -47,8 +47,9 @@ pub fn route_problems(state: &State, certificates: &[HostsCertificate], now: Tim
                 _ => (Severity::Degraded, Kind::Route),
             };
             rules.dedup();
-            let more = if rules.len() > 1 { format!(" and {} more", rules.len() - 1) } else { String::new() };
-            add(routed.service, severity, kind, format!("route {}{more}: {problem}", rules[0]));
+            let suffix =
+                if rules.len() > 1 { format!(" and {} more", rules.len() - 1) } else { String::new() };
+            add(routed.service, severity, kind, format!("route {}{suffix}: {problem}", rules[0]));
         }
     }
     for service in state.services() {
@@ -57,7 +58,7 @@ pub fn route_problems(state: &State, certificates: &[HostsCertificate], now: Tim
         }
     }
     if let Some((route, Some(problem))) = inspector.web_ui() {
-        found.push(Problem {
+        problems.push(Problem {
             severity: Severity::Degraded,
             kind: Kind::Route,
             subject: Subject::Cluster,
@@ -66,7 +67,7 @@ pub fn route_problems(state: &State, certificates: &[HostsCertificate], now: Tim
             command: "rswarm http ls".into(),
         });
     }
-    found.extend(inspector.webhooks().filter_map(|(sync, _, problem)| {
+    problems.extend(inspector.webhooks().filter_map(|(sync, _, problem)| {
         Some(Problem {
             // Polling still finds new commits.
             severity: Severity::Warning,
@@ -77,5 +78,5 @@ pub fn route_problems(state: &State, certificates: &[HostsCertificate], now: Tim
             command: "rswarm http ls".into(),
         })
     }));
-    found
+    problems
 }

@@ -33,9 +33,9 @@ fn service_problems(inspector: &SlotInspector<'_>, service: &Service) -> Vec<Pro
             by_kind.entry(problem.kind).or_default().push(problem);
         }
     }
-    let wanted = convergence::desired_task_count(inspector.state, service) as usize;
+    let desired = convergence::desired_task_count(inspector.state, service) as usize;
     let is_job = service.spec.mode.is_job();
-    let missing = wanted.saturating_sub(slots.len());
+    let missing = desired.saturating_sub(slots.len());
     let without_tasks = match service.held {
         true => dependency_problem(inspector, service, missing),
         false => missing_tasks_problem(inspector, service, missing),
@@ -56,22 +56,22 @@ fn service_problems(inspector: &SlotInspector<'_>, service: &Service) -> Vec<Pro
     let name = &service.spec.name;
     let to_problem = |(kind, slot_problems): (Kind, Vec<SlotProblem>)| {
         let first = slot_problems.first()?;
-        let more = match slot_problems.len() - 1 {
+        let suffix = match slot_problems.len() - 1 {
             0 => String::new(),
             1 => "; 1 more task has the same problem".into(),
-            more => format!("; {more} more tasks have the same problem"),
+            suffix => format!("; {suffix} more tasks have the same problem"),
         };
-        let count = match (is_job, wanted) {
+        let count = match (is_job, desired) {
             (true, _) => String::new(),
             (false, 1) => format!("{running} of 1 task running; "),
-            (false, wanted) => format!("{running} of {wanted} tasks running; "),
+            (false, desired) => format!("{running} of {desired} tasks running; "),
         };
         Some(Problem {
             severity: if kind == Kind::Limit { Severity::Warning } else { severity },
             kind,
             subject: Subject::Service(name.clone(), service.id),
             since: slot_problems.iter().filter_map(|problem| problem.since).min(),
-            message: format!("{count}{}{more}", first.message),
+            message: format!("{count}{}{suffix}", first.message),
             command: format!("rswarm why {name}"),
         })
     };
@@ -111,16 +111,16 @@ fn dependency_problem(
 
 fn job_deadline_problem(state: &State, service: &Service) -> Option<SlotProblem> {
     let since = service.expired_at?;
-    let (done, all) =
+    let (completed, total) =
         (convergence::completed_slot_count(state, service), convergence::total_task_count(state, service));
-    if done >= all {
+    if completed >= total {
         return None;
     }
-    let when = if crate::orchestrator::has_exhausted_attempts(service) {
+    let cause = if crate::orchestrator::has_exhausted_attempts(service) {
         "after too many failures"
     } else {
         "at its deadline"
     };
-    let text = format!("the job was stopped {when} with {done} of {all} tasks completed");
+    let text = format!("the job was stopped {cause} with {completed} of {total} tasks completed");
     Some(SlotProblem { kind: Kind::GivenUp, since: Some(since), message: text, is_down: true })
 }

@@ -82,8 +82,8 @@ impl<'a> SlotInspector<'a> {
         if is_over || tasks.first().is_some_and(|task| !self.is_open(service, task.slot)) {
             return None;
         }
-        let wanted = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
-        let present = || wanted().filter(|task| !self.state.is_lost(task));
+        let wanted_tasks = || tasks.iter().filter(|task| task.is_live() && task.is_wanted());
+        let present = || wanted_tasks().filter(|task| !self.state.is_lost(task));
         let serving = present().rfind(|task| task.is_serving());
         if let Some(problem) = present().find_map(|task| self.restart_problem(task, serving.is_none())) {
             return Some(problem);
@@ -104,7 +104,7 @@ impl<'a> SlotInspector<'a> {
         if let Some(problem) = next.and_then(|task| self.unschedulable_problem(task)) {
             return Some(problem);
         }
-        if let Some(pinned) = wanted().rfind(|task| next.is_none() && self.state.keeps_slot(task)) {
+        if let Some(pinned) = wanted_tasks().rfind(|task| next.is_none() && self.state.keeps_slot(task)) {
             return self.pinned_to_lost_node(pinned);
         }
         if will_not_restart(service, tasks) {
@@ -149,11 +149,11 @@ impl<'a> SlotInspector<'a> {
         };
         let stable =
             |task: &Task| task.status.running_at.is_some_and(|at| task.status.at.since(at) >= STABLE_UPTIME);
-        let mut ended = tasks.iter().rev().filter(has_current_spec).filter(|task| !task.is_live());
-        let last = ended.next().filter(failed)?;
+        let mut exited_tasks = tasks.iter().rev().filter(has_current_spec).filter(|task| !task.is_live());
+        let last = exited_tasks.next().filter(failed)?;
         let mut streak = FailureStreak { count: 1, since: last.status.at, last_task: last };
         let mut ran_well = stable(last);
-        for task in ended.take_while(failed) {
+        for task in exited_tasks.take_while(failed) {
             if ran_well {
                 break;
             }
@@ -189,28 +189,28 @@ impl<'a> SlotInspector<'a> {
 
     /// Whether the running task is part of a crash loop, and so will probably fail too.
     fn is_crash_loop(&self, streak: &FailureStreak<'_>, serving: &Task) -> bool {
-        let ran = serving.status.running_at.map_or(Duration::ZERO, |at| self.now.since(at));
-        let lately = streak.last_task.status.at.after(CRASH_LOOP_THRESHOLD.1) > self.now;
-        ran < STABLE_UPTIME && lately && streak.count >= CRASH_LOOP_THRESHOLD.0
+        let uptime = serving.status.running_at.map_or(Duration::ZERO, |at| self.now.since(at));
+        let is_recent = streak.last_task.status.at.after(CRASH_LOOP_THRESHOLD.1) > self.now;
+        uptime < STABLE_UPTIME && is_recent && streak.count >= CRASH_LOOP_THRESHOLD.0
     }
 
     fn crash_loop_problem(&self, streak: &FailureStreak<'_>, is_down: bool) -> SlotProblem {
         let FailureStreak { count: times, since, last_task: last } = streak;
         let kind = if last.observed == Observed::Rejected { Kind::Rejected } else { Kind::CrashLoop };
-        let what = match (last.observed, times) {
+        let summary = match (last.observed, times) {
             (Observed::Completed, 1) => "exited unexpectedly".to_owned(),
             (Observed::Completed, times) => format!("has exited {times} times in a row"),
             (_, 1) => "has failed".to_owned(),
             (_, times) => format!("has failed {times} times in a row"),
         };
-        let why = match (last.observed, last.status_text()) {
+        let reason = match (last.observed, last.status_text()) {
             (Observed::Completed, _) => "it exited with code 0".to_owned(),
-            (_, why) => why,
+            (_, reason) => reason,
         };
         SlotProblem {
             kind,
             since: Some(*since),
-            message: format!("{} {what}: {why}", self.display_name(last)),
+            message: format!("{} {summary}: {reason}", self.display_name(last)),
             is_down,
         }
     }
@@ -221,12 +221,12 @@ impl<'a> SlotInspector<'a> {
         let mut live =
             task.status.containers.iter().filter(|it| it.state != crate::model::ContainerState::Exited);
         let is_looping = is_recent && live.any(|it| it.restarts as usize >= CRASH_LOOP_THRESHOLD.0);
-        let why = match task.reason() {
+        let reason = match task.reason() {
             _ if is_looping => task.describe_restarts()?,
             Some(TaskReason::Restarting) => task.status_text(),
             _ => return None,
         };
-        let message = format!("{}: {why}", self.display_name(task));
+        let message = format!("{}: {reason}", self.display_name(task));
         Some(SlotProblem { kind: Kind::CrashLoop, since: task.status.last_restart_at, message, is_down })
     }
 
@@ -260,12 +260,13 @@ impl<'a> SlotInspector<'a> {
         if !required.is_empty() {
             return required.iter().filter_map(|volume| self.state.node(volume.home?)).find(is_away);
         }
-        let its: Vec<&str> = task.spec.volumes().filter(|_| task.spec.is_pinned_to_data()).collect();
+        let pinned_volumes: Vec<&str> =
+            task.spec.volumes().filter(|_| task.spec.is_pinned_to_data()).collect();
         let before = self.state.tasks_of(task.service).filter(|other| {
             other.slot == task.slot
                 && other.meta.number < task.meta.number
                 && other.status.running_at.is_some()
-                && other.spec.volumes().any(|name| its.contains(&name))
+                && other.spec.volumes().any(|name| pinned_volumes.contains(&name))
         });
         let node = self.state.node_of_task(before.max_by_key(|other| other.meta.number)?)?;
         Some(node).filter(is_away)
@@ -273,10 +274,12 @@ impl<'a> SlotInspector<'a> {
 
     /// The volumes and host paths that keep a task on its node.
     fn describe_local_data(&self, task: &Task) -> String {
-        let uses = crate::volume_use::task_uses(self.state, task).into_iter();
-        let others = uses.filter(|used| !task.spec.volumes().any(|source| source == used.source));
-        let others = others.map(|used| if used.source.is_empty() { used.name } else { used.source });
-        task.spec.volumes().map(str::to_owned).chain(others).collect::<Vec<_>>().join(", ")
+        let volume_uses = crate::volume_use::task_uses(self.state, task).into_iter();
+        let other_volumes =
+            volume_uses.filter(|used| !task.spec.volumes().any(|source| source == used.source));
+        let other_volumes =
+            other_volumes.map(|used| if used.source.is_empty() { used.name } else { used.source });
+        task.spec.volumes().map(str::to_owned).chain(other_volumes).collect::<Vec<_>>().join(", ")
     }
 
     /// How to restore those of a task's volumes that have a backup and are on a lost node.
@@ -314,15 +317,15 @@ impl<'a> SlotInspector<'a> {
     fn starting_problem(&self, task: &Task) -> Option<SlotProblem> {
         let (name, status) = (self.display_name(task), &task.status);
         if task.observed == Observed::Running || status.health == Health::Unhealthy {
-            let why = task.status_text();
+            let reason = task.status_text();
             let text = match task
                 .reason_detail(TaskReason::NotReady)
                 .filter(|_| task.note.is_empty())
-                .unwrap_or(&why)
+                .unwrap_or(&reason)
             {
-                why if task.is_kept_unhealthy() => format!("{name} keeps running: {why}"),
-                why if why == task.observed.to_string() => format!("{name} is running but not ready"),
-                why => format!("{name} is running but not ready: {why}"),
+                reason if task.is_kept_unhealthy() => format!("{name} keeps running: {reason}"),
+                reason if reason == task.observed.to_string() => format!("{name} is running but not ready"),
+                reason => format!("{name} is running but not ready: {reason}"),
             };
             // If the task was ready before, its status does not record when it stopped being ready.
             let since = Some(status.at).filter(|_| status.running_at.is_none());

@@ -7,9 +7,9 @@ use crate::sync::{describe_drift, pause_notice};
 use crate::time::Timestamp;
 
 pub(crate) fn sync_problems(state: &State, sync: &GitSync, now: Timestamp) -> Vec<Problem> {
-    let (name, mut found) = (&sync.name, Vec::new());
+    let (name, mut problems) = (&sync.name, Vec::new());
     let mut add = |severity, since, message: &str| {
-        found.push(Problem {
+        problems.push(Problem {
             severity,
             kind: Kind::Sync,
             subject: Subject::Sync(name.clone()),
@@ -20,7 +20,7 @@ pub(crate) fn sync_problems(state: &State, sync: &GitSync, now: Timestamp) -> Ve
     };
     if sync.paused {
         add(Severity::Warning, None, "paused, so commits are not deployed");
-        return found;
+        return problems;
     }
     if !sync.error.is_empty() {
         add(Severity::Degraded, None, &sync.error);
@@ -28,8 +28,8 @@ pub(crate) fn sync_problems(state: &State, sync: &GitSync, now: Timestamp) -> Ve
     if !sync.confirmation.is_empty() {
         add(Severity::Warning, None, &format!("waits for confirmation: {}", sync.confirmation));
     }
-    for (path, why) in &sync.rejected {
-        add(Severity::Degraded, None, &format!("{path}: {why}"));
+    for (path, reason) in &sync.rejected {
+        add(Severity::Degraded, None, &format!("{path}: {reason}"));
     }
     for (name, stack) in &sync.stacks {
         if let Some(notice) = pause_notice(state, name) {
@@ -52,5 +52,5 @@ pub(crate) fn sync_problems(state: &State, sync: &GitSync, now: Timestamp) -> Ve
             &format!("commit {commit} of stack {name} {verb}: {}", stack.message),
         );
     }
-    found
+    problems
 }

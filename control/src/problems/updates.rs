@@ -12,8 +12,8 @@ const ROLLBACK_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 pub(super) fn update_problem(state: &State, service: &Service, now: Timestamp) -> Option<Problem> {
     let blocked = service.pending.as_ref().and_then(|_| rollout::dependency_failure(state, service, now));
-    let blocked =
-        blocked.map(|why| (Kind::UpdatePaused, service.rollout.at, format!("update not started: {why}")));
+    let blocked = blocked
+        .map(|reason| (Kind::UpdatePaused, service.rollout.at, format!("update not started: {reason}")));
     let (kind, since, text) = (blocked.or_else(|| outdated_data(state, service)))
         .or_else(|| classify_update(state, service, now))
         .or_else(|| rejected_data(state, service))?;
@@ -47,8 +47,11 @@ fn classify_update(state: &State, service: &Service, now: Timestamp) -> Option<(
         }
         UpdateState::RollbackStarted if status.automatic => (Kind::RolledBack, status.started_at),
         UpdateState::RollbackCompleted if status.automatic => {
-            let done = status.completed_at.unwrap_or(service.meta.updated_at);
-            (Kind::RolledBack, Some(done).filter(|done| now < done.after(ROLLBACK_RETENTION))?)
+            let completed_at = status.completed_at.unwrap_or(service.meta.updated_at);
+            (
+                Kind::RolledBack,
+                Some(completed_at).filter(|completed_at| now < completed_at.after(ROLLBACK_RETENTION))?,
+            )
         }
         UpdateState::Updating
         | UpdateState::Completed

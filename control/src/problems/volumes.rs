@@ -14,17 +14,17 @@ pub(super) fn all_volume_problems(state: &State) -> Vec<Problem> {
     if state.feature_level() < level::VOLUME_OBJECTS {
         return Vec::new();
     }
-    let of_volumes = list_volumes(state).into_iter().flat_map(|listed| volume_problems(state, &listed));
+    let of_volumes = list_volumes(state).into_iter().flat_map(|listing| volume_problems(state, &listing));
     of_volumes.chain(state.services().filter_map(|service| unpinned_path_problem(state, service))).collect()
 }
 
-fn volume_problems(state: &State, listed: &VolumeListing) -> Vec<Problem> {
-    let Some(volume) = &listed.volume else { return Vec::new() };
+fn volume_problems(state: &State, listing: &VolumeListing) -> Vec<Problem> {
+    let Some(volume) = &listing.volume else { return Vec::new() };
     let (what, name) = (volume.describe(), &volume.name);
     let host = |node| state.node(node).map(|node| node.hostname.as_str());
-    let mut found = Vec::new();
+    let mut problems = Vec::new();
     let mut add = |severity, since, text| {
-        found.push(Problem {
+        problems.push(Problem {
             severity,
             kind: Kind::Volume,
             subject: Subject::Other(ObjectType::Volume, name.clone()),
@@ -48,9 +48,10 @@ fn volume_problems(state: &State, listed: &VolumeListing) -> Vec<Problem> {
         );
         add(Severity::Warning, Some(volume.failed_at), text);
     }
-    let forgotten = listed.copies.iter().filter(|(node, copy)| listed.is_forgotten(*node, copy));
+    let forgotten = listing.copies.iter().filter(|(node, copy)| listing.is_forgotten(*node, copy));
     let forgotten: BTreeSet<&str> = forgotten.filter_map(|(node, _)| host(*node)).collect();
-    if matches!(volume.state, VolumeState::Undecided | VolumeState::Conflicted) && !listed.services.is_empty()
+    if matches!(volume.state, VolumeState::Undecided | VolumeState::Conflicted)
+        && !listing.services.is_empty()
     {
         add(Severity::Degraded, None, volume.describe_missing_home(state));
     } else if !forgotten.is_empty() && volume.state != VolumeState::Conflicted {
@@ -61,7 +62,7 @@ fn volume_problems(state: &State, listed: &VolumeListing) -> Vec<Problem> {
         );
         add(Severity::Warning, None, text);
     }
-    let users = || listed.services.iter().filter_map(|name| state.service_by_name(name));
+    let users = || listing.services.iter().filter_map(|name| state.service_by_name(name));
     let is_intended = |service: &Service| {
         let placement = &service.spec.task.placement;
         !runs_on_one_node(service)
@@ -72,7 +73,7 @@ fn volume_problems(state: &State, listed: &VolumeListing) -> Vec<Problem> {
         .flat_map(|service| state.tasks_of(service.id))
         .filter(|task| task.is_live() && task.is_wanted());
     let nodes: BTreeSet<&str> = tasks.filter_map(|task| host(task.node?)).collect();
-    let is_plain = volume.kind.is_managed() && listed.copies.iter().all(|(_, copy)| !copy.has_options);
+    let is_plain = volume.kind.is_managed() && listing.copies.iter().all(|(_, copy)| !copy.has_options);
     if volume.scope == VolumeScope::Node
         && is_plain
         && nodes.len() > 1
@@ -81,12 +82,12 @@ fn volume_problems(state: &State, listed: &VolumeListing) -> Vec<Problem> {
         let text = format!(
             "{} see different files in {what}, on {}; `rswarm volume adopt {name} --node NODE` restarts them on one \
              copy, and `scope=node` on the mount keeps them apart",
-            list(&listed.services),
+            list(&listing.services),
             list(nodes)
         );
         add(Severity::Warning, None, text);
     }
-    found
+    problems
 }
 
 /// Reports a service created before feature level 7 that may fail over to a node without the files of its host path.

@@ -10,15 +10,15 @@ pub struct Amounts([u64; QuotaResource::ALL.len()]);
 impl Amounts {
     /// What one task counts. For `cpu` and `memory`, that is its reservations, or its limits where it reserves nothing.
     pub fn of_task(spec: &TaskSpec) -> Self {
-        let either = |reserved, limit| if reserved == 0 { limit } else { reserved };
+        let reserved_or_limit = |reserved, limit| if reserved == 0 { limit } else { reserved };
         let gpus =
             spec.resources.generic.iter().filter(|(kind, _)| kind.to_ascii_lowercase().contains("gpu"));
         let mut amounts = Self::default();
         amounts[QuotaResource::Tasks] = 1;
         amounts[QuotaResource::Cpu] =
-            spec.peak_amount(|limits, reserved| either(reserved.nano_cpus, limits.nano_cpus));
-        amounts[QuotaResource::Memory] =
-            spec.peak_amount(|limits, reserved| either(reserved.memory_bytes, limits.memory_bytes));
+            spec.peak_amount(|limits, reserved| reserved_or_limit(reserved.nano_cpus, limits.nano_cpus));
+        amounts[QuotaResource::Memory] = spec
+            .peak_amount(|limits, reserved| reserved_or_limit(reserved.memory_bytes, limits.memory_bytes));
         amounts[QuotaResource::CpuLimits] = spec.peak_amount(|limits, _| limits.nano_cpus);
         amounts[QuotaResource::MemoryLimits] = spec.peak_amount(|limits, _| limits.memory_bytes);
         amounts[QuotaResource::Gpus] = gpus.map(|(_, count)| *count).fold(0, u64::saturating_add);

@@ -29,7 +29,7 @@ const TASK_RESOURCES: [QuotaResource; 6] = [
 
 /// Removes the tasks that must wait from `new`, and records why they wait.
 pub(crate) fn hold_back(builder: &mut PlanBuilder, new: &mut Vec<Arc<Task>>) {
-    let mut held = BTreeSet::new();
+    let mut blocked = BTreeSet::new();
     for name in new.iter().map(|task| namespace_of(&task.service_name)).collect::<BTreeSet<_>>() {
         let Some(namespace) = with_task_quota(builder.state(), name) else { continue };
         let Charges { slots: mut used, mut tasks, mut waiting } = Charges::of(builder.state(), name);
@@ -48,12 +48,12 @@ pub(crate) fn hold_back(builder: &mut PlanBuilder, new: &mut Vec<Arc<Task>>) {
                     "namespace {name} has reached its quota {resource}={limit}{surge}; this task needs {cost}"
                 );
                 builder.record_pending_reason(task, &note, Some(PendingReason::Quota));
-                held.insert(task.id);
+                blocked.insert(task.id);
             }
             used = tasks;
         }
     }
-    new.retain(|task| !held.contains(&task.id));
+    new.retain(|task| !blocked.contains(&task.id));
 }
 
 /// Whether a task waits for its namespace's quota.

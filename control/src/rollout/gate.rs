@@ -49,10 +49,10 @@ pub(crate) fn activate_pending_specs(builder: &mut PlanBuilder) -> Vec<ServiceId
 /// Why a service's wait for its dependencies has failed, if it has.
 pub(crate) fn dependency_failure(state: &State, service: &Service, now: Timestamp) -> Option<String> {
     let rejection = service.pending.as_ref().map(|it| it.rejection.clone()).filter(|it| !it.is_empty());
-    let (DependencyFailure::Failed(why) | DependencyFailure::Overdue(why)) = rejection
+    let (DependencyFailure::Failed(reason) | DependencyFailure::Overdue(reason)) = rejection
         .map(DependencyFailure::Failed)
         .or_else(|| check(state, service, gated_since(service), now))?;
-    Some(why)
+    Some(reason)
 }
 
 /// When a gated service's wait times out, if it has a deadline.
@@ -92,8 +92,8 @@ pub(super) fn check(
             _ => None,
         }
     };
-    if let Some(why) = blockers.iter().find_map(failure) {
-        return Some(DependencyFailure::Failed(format!("{DEPENDENCY_FAILED}: {why}")));
+    if let Some(reason) = blockers.iter().find_map(failure) {
+        return Some(DependencyFailure::Failed(format!("{DEPENDENCY_FAILED}: {reason}")));
     }
     // A migration can take arbitrarily long, and so can the decision about a canary.
     let is_busy = |(other, condition): &(&Service, Condition)| {
@@ -102,10 +102,10 @@ pub(super) fn check(
     };
     let timeout = service.desired_spec().update.progress_deadline;
     let is_past_deadline = deadline(service).is_some_and(|due| due.max(since.after(timeout)) <= now);
-    let waits = convergence::blocked_reason(state, service)
+    let wait_reason = convergence::blocked_reason(state, service)
         .filter(|_| is_past_deadline && !blockers.iter().any(is_busy))?;
     Some(DependencyFailure::Overdue(format!(
-        "{DEPENDENCY_FAILED}: after {} the service still {waits}",
+        "{DEPENDENCY_FAILED}: after {} the service still {wait_reason}",
         format_seconds(timeout)
     )))
 }

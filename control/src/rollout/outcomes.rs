@@ -64,10 +64,10 @@ fn assess_release(state: &State, release: &Release, now: Timestamp) -> ReleaseAs
             superseded.get_or_insert_with(|| format!("{name} was removed"));
             continue;
         };
-        let ended = |outcome| ReleaseAssessment::Ended(outcome, format!("{name}: {}", status.reason));
+        let finish = |outcome| ReleaseAssessment::Ended(outcome, format!("{name}: {}", status.reason));
         match status.stage {
-            Stage::Failed | Stage::Paused | Stage::TimedOut => return ended(ReleaseOutcome::Failed),
-            Stage::RollingBack | Stage::RolledBack => return ended(ReleaseOutcome::RolledBack),
+            Stage::Failed | Stage::Paused | Stage::TimedOut => return finish(ReleaseOutcome::Failed),
+            Stage::RollingBack | Stage::RolledBack => return finish(ReleaseOutcome::RolledBack),
             Stage::Superseded => drop(superseded.get_or_insert_with(|| format!("by {}", status.reason))),
             Stage::Converging | Stage::Stabilizing | Stage::CanaryReady | Stage::Inconclusive => {
                 (is_open, next) = (true, next.into_iter().chain(status.next).min());

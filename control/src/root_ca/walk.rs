@@ -36,12 +36,12 @@ struct RandomWalk {
 impl RandomWalk {
     fn new(seed: u64) -> Self {
         let (testbed, nodes) = testbed();
-        let one = || BTreeSet::from(["cert".to_owned()]);
+        let initial_roots = || BTreeSet::from(["cert".to_owned()]);
         let machine = || SimulatedNode {
             is_up: true,
-            trusted_roots: one(),
+            trusted_roots: initial_roots(),
             cert: "cert".into(),
-            chain_roots: one(),
+            chain_roots: initial_roots(),
             from_leader: VecDeque::new(),
             to_leader: VecDeque::new(),
         };
@@ -61,9 +61,9 @@ impl RandomWalk {
         (self.rng_state >> 20) % end
     }
 
-    fn send_roots(&mut self, anew: bool) {
+    fn send_roots(&mut self, force: bool) {
         let cluster = self.testbed.state.cluster().expect("a cluster");
-        if !anew && self.last_sent_version == cluster.meta.version {
+        if !force && self.last_sent_version == cluster.meta.version {
             return;
         }
         self.last_sent_version = cluster.meta.version;
@@ -75,7 +75,7 @@ impl RandomWalk {
             wanted_issuer: signs.map(|rotation| rotation.cert_pem.clone()),
         };
         for machine in self.machines.values_mut().filter(|machine| machine.is_up) {
-            if anew {
+            if force {
                 (machine.from_leader, machine.to_leader) = Default::default();
             }
             machine.from_leader.push_back(report.clone());
@@ -104,9 +104,11 @@ impl RandomWalk {
             _ => self.deliver_to_leader(node),
         }
         self.testbed.pass(Duration::from_millis(200));
-        let up: Vec<NodeId> =
+        let up_nodes: Vec<NodeId> =
             self.machines.iter().filter(|(_, machine)| machine.is_up).map(|(node, _)| *node).collect();
-        up.into_iter().for_each(|node| self.testbed.heartbeats.record_heartbeat(node, self.testbed.now));
+        up_nodes
+            .into_iter()
+            .for_each(|node| self.testbed.heartbeats.record_heartbeat(node, self.testbed.now));
         self.testbed.tick();
         self.send_roots(false);
     }
@@ -116,14 +118,14 @@ impl RandomWalk {
         let fails = self.random_below(4) == 0;
         let signer = self.testbed.state.cluster().expect("a cluster").signing_ca();
         let (issuer, crossed) = (signer.cert_pem.to_owned(), signer.cross_pem.is_some());
-        let named = self.testbed.state.cluster().expect("a cluster").ca_cert_pem.clone();
+        let cluster_root = self.testbed.state.cluster().expect("a cluster").ca_cert_pem.clone();
         let machine = self.machines.get_mut(&node).expect("it is one");
         let Some(report) = machine.from_leader.pop_front() else { return };
         machine.trusted_roots = report.trusted_roots;
-        if report.wanted_issuer.is_some_and(|wanted| wanted != machine.cert) && !fails {
+        if report.wanted_issuer.is_some_and(|wanted_issuer| wanted_issuer != machine.cert) && !fails {
             machine.chain_roots = BTreeSet::from([issuer.clone()]);
             if crossed {
-                machine.chain_roots.insert(named);
+                machine.chain_roots.insert(cluster_root);
             }
             machine.cert = issuer;
         }
@@ -139,12 +141,12 @@ impl RandomWalk {
 
     /// The leader receives the next message from a node.
     fn deliver_to_leader(&mut self, node: NodeId) {
-        let Some((trusts, issuer)) =
+        let Some((trusted_roots, issuer)) =
             self.machines.get_mut(&node).and_then(|machine| machine.to_leader.pop_front())
         else {
             return;
         };
-        if let Some(note) = record_certificate_report(&self.testbed.state, node, &trusts, &issuer) {
+        if let Some(note) = record_certificate_report(&self.testbed.state, node, &trusted_roots, &issuer) {
             self.testbed.commit(vec![note]).expect("never stale");
         }
     }

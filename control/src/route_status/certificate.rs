@@ -36,8 +36,8 @@ pub struct CertificateStatus<'a> {
 pub(super) struct CertificateIndex<'a>(BTreeMap<(bool, &'a str), &'a HostsCertificate>);
 
 impl<'a> CertificateIndex<'a> {
-    pub(super) fn new(all: &'a [HostsCertificate]) -> Self {
-        let mut sorted: Vec<&HostsCertificate> = all.iter().collect();
+    pub(super) fn new(certificates: &'a [HostsCertificate]) -> Self {
+        let mut sorted: Vec<&HostsCertificate> = certificates.iter().collect();
         sorted.sort_by_key(|certificate| certificate.validity.end);
         Self(
             sorted
@@ -54,12 +54,12 @@ impl<'a> RouteInspector<'a> {
         let seconds = self.now.0 / 1000;
         let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
         let is_valid = |it: &&HostsCertificate| it.validity.end > seconds;
-        let [own, renewed] = [false, true].map(|is_renewed| {
+        let [custom, renewed] = [false, true].map(|is_renewed| {
             let [exact, of_domain] =
                 [host, &wildcard].map(|name| self.certificates.0.get(&(is_renewed, name)).copied());
             exact.filter(is_valid).or(of_domain).or(exact)
         });
-        let served = own.filter(is_valid).or(renewed).or(own);
+        let served = custom.filter(is_valid).or(renewed).or(custom);
         let issuer = certificates::select_issuer(self.state, self.settings, host);
         let records = [host, &wildcard].into_iter().filter_map(|name| self.state.certificate(name));
         let mut records = records.map(AsRef::as_ref).filter(|_| issuer.is_ok());

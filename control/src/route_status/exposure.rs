@@ -11,11 +11,11 @@ use std::collections::BTreeSet;
 pub(super) fn removed_protections(
     settings: &Settings,
     service: &Service,
-    all: &[ServiceRoutes<'_>],
+    routed_services: &[ServiceRoutes<'_>],
     router: &Router<(&Service, &Route)>,
 ) -> BTreeSet<String> {
     let Some(previous) = service.previous.last().map(|it| &it.spec) else { return BTreeSet::new() };
-    let all_labels: Vec<_> = all
+    let all_labels: Vec<_> = routed_services
         .iter()
         .filter(|routed| same_namespace(&routed.service.spec.name, &previous.name))
         .map(|routed| http::exposed_labels(settings, &routed.service.spec))
@@ -31,18 +31,21 @@ pub(super) fn removed_protections(
         &labels::shared_middlewares(&all_labels),
     );
     let native = previous.endpoint.http.iter().filter_map(|route| route.to_gateway_route().ok());
-    let current = all.iter().find(|routed| routed.service.id == service.id).map_or(&[][..], |it| &it.routes);
-    let warnings = native.chain(labeled.routes).filter_map(|former| {
-        let is_same = |it: &&Route| it.rule == former.rule && router_name(it) == router_name(&former);
+    let current = routed_services
+        .iter()
+        .find(|routed| routed.service.id == service.id)
+        .map_or(&[][..], |it| &it.routes);
+    let warnings = native.chain(labeled.routes).filter_map(|old_route| {
+        let is_same = |it: &&Route| it.rule == old_route.rule && router_name(it) == router_name(&old_route);
         let successor =
-            current.iter().find(is_same).or_else(|| Some(find_unprotected_route(&former, router)?.1))?;
+            current.iter().find(is_same).or_else(|| Some(find_unprotected_route(&old_route, router)?.1))?;
         let lost: Vec<&str> =
-            access_restrictions(&former).difference(&access_restrictions(successor)).copied().collect();
+            access_restrictions(&old_route).difference(&access_restrictions(successor)).copied().collect();
         (!lost.is_empty() && successor.reaches_tasks()).then(|| {
             format!(
                 "service {}: {} is now served without {}",
                 previous.name,
-                describe_route(&former),
+                describe_route(&old_route),
                 lost.join(" and ")
             )
         })
@@ -54,24 +57,27 @@ pub(super) fn removed_protections(
 /// with a warning. A native route with a longer path on the same host is treated as a deliberate exception. Routers
 /// from labels are ranked among themselves as in Traefik.
 pub(super) fn protection_gaps<'a>(
-    all: &'a [ServiceRoutes<'_>],
+    routed_services: &'a [ServiceRoutes<'_>],
     router: &Router<(&Service, &Route)>,
 ) -> Vec<(Vec<&'a str>, String)> {
-    let routes =
-        || all.iter().flat_map(|it| it.routes.iter().map(|route| (it.service.spec.name.as_str(), route)));
+    let routes = || {
+        routed_services
+            .iter()
+            .flat_map(|it| it.routes.iter().map(|route| (it.service.spec.name.as_str(), route)))
+    };
     let protected =
         routes().filter(|(_, route)| route.reaches_tasks() && !access_restrictions(route).is_empty());
     let gaps = protected.filter_map(|(name, guard)| {
         let open: Vec<_> = routes().filter(|(_, open)| is_gap(guard, open, router)).collect();
         let (other, first) = open.first()?;
-        let more = if open.len() > 1 { format!(", nor {} more", open.len() - 1) } else { String::new() };
+        let suffix = if open.len() > 1 { format!(", nor {} more", open.len() - 1) } else { String::new() };
         let first = if same_namespace(name, other) { describe_route(first) } else { "a route".to_owned() };
         let (guard, other) = (describe_route(guard), describe_for(name, "service", other));
         let text = format!(
-            "service {name}: {guard} does not protect {first} of {other}, which takes precedence{more}"
+            "service {name}: {guard} does not protect {first} of {other}, which takes precedence{suffix}"
         );
-        let others = open.iter().map(|(other, _)| *other).filter(|other| same_namespace(name, other));
-        Some((std::iter::once(name).chain(others).collect(), text))
+        let other_names = open.iter().map(|(other, _)| *other).filter(|other| same_namespace(name, other));
+        Some((std::iter::once(name).chain(other_names).collect(), text))
     });
     gaps.collect()
 }
@@ -126,18 +132,18 @@ pub fn describe_settings_effects(
     before: &[ServiceRoutes<'_>],
     after: &[ServiceRoutes<'_>],
 ) -> Vec<(String, String)> {
-    let (former, router) = (http::build_router(before), http::build_router(after));
+    let (old_router, router) = (http::build_router(before), http::build_router(after));
     let routes = before.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
     let warnings =
         routes.filter(|(_, route)| route.blocked_reason().is_none()).filter_map(|(service, route)| {
             let was_protected = route.restricts_access()
-                && (route.condition().is_some() || find_unprotected_route(route, &former).is_none());
-            let same = after
+                && (route.condition().is_some() || find_unprotected_route(route, &old_router).is_none());
+            let matching = after
                 .iter()
                 .filter(|routed| routed.service.id == service.id)
                 .flat_map(|routed| &routed.routes);
             let remains =
-                same.into_iter().any(|it| it.rule == route.rule && it.condition() == route.condition());
+                matching.into_iter().any(|it| it.rule == route.rule && it.condition() == route.condition());
             let effect = match find_unprotected_route(route, &router) {
                 Some((open, _)) if was_protected && !(remains && route.condition().is_some()) => {
                     format!("loses its protection, and is served by {}", open.spec.name)

@@ -101,7 +101,7 @@ impl<'a> RouteInspector<'a> {
     pub fn new(
         state: &'a State,
         settings: &'a Settings,
-        all: &'a [ServiceRoutes<'a>],
+        routed_services: &'a [ServiceRoutes<'a>],
         certificates: &'a [HostsCertificate],
         now: Timestamp,
     ) -> Self {
@@ -112,7 +112,7 @@ impl<'a> RouteInspector<'a> {
             state.services().map(AsRef::as_ref).find(publishes)
         });
         let certificates = certificate::CertificateIndex::new(certificates);
-        Self { state, settings, router: http::build_router(all), certificates, port_holders, now }
+        Self { state, settings, router: http::build_router(routed_services), certificates, port_holders, now }
     }
 
     /// The first problem of a route.
@@ -225,12 +225,12 @@ impl<'a> RouteInspector<'a> {
             Middleware::Redirect { to: Redirect::Url { url, .. }, .. } => url.split(['?', '#']).next(),
             _ => None,
         })?;
-        let (own, _) = sample_request(route)?;
+        let (sample, _) = sample_request(route)?;
         let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
         let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let request = Request::get(
             true,
-            if host.is_empty() { &own } else { host },
+            if host.is_empty() { &sample } else { host },
             if path.is_empty() { "/" } else { path },
         );
         // A catch-all route may redirect to a host that is served elsewhere.
@@ -293,8 +293,9 @@ impl<'a> RouteInspector<'a> {
 
     fn task_problem(&self, service: &Service, name: String, port: u16) -> Option<RouteProblem> {
         if let Some(frontend) = service.spec.endpoint.frontend() {
-            let others = self.state.services().filter(|it| same_namespace(&it.spec.name, &service.spec.name));
-            let problems = others.filter_map(|backend| {
+            let namespace_services =
+                self.state.services().filter(|it| same_namespace(&it.spec.name, &service.spec.name));
+            let problems = namespace_services.filter_map(|backend| {
                 let endpoint = backend.spec.endpoint.find_named(frontend.name())?;
                 let port = endpoint.backend_port(frontend, port, Protocol::Tcp)?;
                 Some(self.task_problem(backend, backend.spec.name.clone(), port))

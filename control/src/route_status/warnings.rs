@@ -21,13 +21,13 @@ pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
     if !had_routes && !http::is_routed(state, settings, service) {
         return warnings;
     }
-    let all = http::routed_services(state);
-    let inspector = RouteInspector::new(state, settings, &all, &[], state.cluster_time());
-    warnings.extend(exposure::removed_protections(settings, service, &all, &inspector.router));
-    let gaps = exposure::protection_gaps(&all, &inspector.router).into_iter();
+    let routed_services = http::routed_services(state);
+    let inspector = RouteInspector::new(state, settings, &routed_services, &[], state.cluster_time());
+    warnings.extend(exposure::removed_protections(settings, service, &routed_services, &inspector.router));
+    let gaps = exposure::protection_gaps(&routed_services, &inspector.router).into_iter();
     warnings
         .extend(gaps.filter(|(names, _)| names.contains(&service.spec.name.as_str())).map(|(_, text)| text));
-    let Some(routed) = all.iter().find(|routed| routed.service.id == id) else { return warnings };
+    let Some(routed) = routed_services.iter().find(|routed| routed.service.id == id) else { return warnings };
     let has_own = state.contents().any(|it| it.is_certificate() && !it.labels.contains_key(ACME_LABEL));
     let uncertified = routed.routes.iter().filter(|it| it.requires_tls() && !has_own).filter_map(|route| {
         let host = certificates::certificate_name(route).filter(|host| state.certificate(host).is_none())?;
@@ -43,16 +43,17 @@ pub fn service_warnings(state: &State, id: ServiceId) -> Vec<String> {
 pub fn cluster_warnings(
     state: &State,
     settings: &Settings,
-    all: &[ServiceRoutes<'_>],
+    routed_services: &[ServiceRoutes<'_>],
     on_enable: bool,
 ) -> Vec<(String, String)> {
     let unread =
         state.services().filter_map(|it| Some((it.spec.name.clone(), unread_labels_warning(settings, it)?)));
     let mut warnings: Vec<(String, String)> = unread.collect();
-    let gaps = exposure::protection_gaps(all, &http::build_router(all)).into_iter();
+    let gaps = exposure::protection_gaps(routed_services, &http::build_router(routed_services)).into_iter();
     warnings.extend(gaps.map(|(names, text)| (names[0].to_owned(), text)));
-    let inspector = on_enable.then(|| RouteInspector::new(state, settings, all, &[], state.cluster_time()));
-    for routed in all {
+    let inspector =
+        on_enable.then(|| RouteInspector::new(state, settings, routed_services, &[], state.cluster_time()));
+    for routed in routed_services {
         let routes: BTreeSet<String> = inspector.iter().flat_map(|it| route_warnings(it, routed)).collect();
         let exposure = inspector.iter().flat_map(|_| exposure_warnings(settings, routed)).chain(routes);
         warnings.extend(

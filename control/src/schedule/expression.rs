@@ -158,9 +158,9 @@ fn normalize_field(index: usize, word: &str) -> Result<String, String> {
 /// croner's errors do not name the field, so each is parsed by itself.
 fn describe_invalid_field(words: [&str; 6], normalized: &[String]) -> String {
     let is_invalid = |index: &usize| {
-        let mut alone = ["*"; 6];
-        alone[*index] = &normalized[*index];
-        CronParser::new().parse(&alone.join(" ")).is_err()
+        let mut isolated = ["*"; 6];
+        isolated[*index] = &normalized[*index];
+        CronParser::new().parse(&isolated.join(" ")).is_err()
     };
     let index = (0..words.len()).find(is_invalid).unwrap_or_default();
     let ((name, values), word) = (FIELDS[index], sanitize_for_display(words[index]));

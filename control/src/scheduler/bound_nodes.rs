@@ -33,9 +33,9 @@ pub(crate) fn satisfies_constraints(placement: &Placement, node: &Node) -> bool 
 
 /// The nodes to which a task is bound, if there are any.
 pub(crate) fn for_task(state: &State, task: &Task) -> Option<BoundNodes> {
-    let uses = volume_use::task_uses(state, task);
+    let volume_uses = volume_use::task_uses(state, task);
     let volumes: Vec<(&VolumeUse, &Arc<Volume>)> =
-        uses.iter().filter_map(|used| Some((used, state.volume(&used.name)?))).collect();
+        volume_uses.iter().filter_map(|used| Some((used, state.volume(&used.name)?))).collect();
     let is_stopped = |volume: &Volume| {
         volume.is_finalizing()
             && task.slot.node().is_none_or(|it| volume.home_and_target().any(|end| end == it))
@@ -52,7 +52,7 @@ pub(crate) fn for_task(state: &State, task: &Task) -> Option<BoundNodes> {
             .backup_stops_tasks_on(&used.name)
             .is_some_and(|node| task.slot.node().is_none_or(|it| it == node))
     };
-    if let Some(VolumeUse { name, .. }) = uses.iter().find(is_backed_up) {
+    if let Some(VolumeUse { name, .. }) = volume_uses.iter().find(is_backed_up) {
         let reason = format!(
             "volume {name} is being backed up with its tasks stopped; `rswarm volume backup cancel {name}` starts them now"
         );
@@ -73,9 +73,9 @@ pub(crate) fn for_task(state: &State, task: &Task) -> Option<BoundNodes> {
     if let Some(bound) = bind_to_home(state, single.iter().map(|(_, volume)| volume.as_ref())) {
         return Some(bound);
     }
-    let others: Vec<&str> =
+    let other_sources: Vec<&str> =
         task.spec.volumes().filter(|source| single.iter().all(|(used, _)| used.source != *source)).collect();
-    let by_name = bind_by_volume_name(state, task, &others, &volumes);
+    let by_name = bind_by_volume_name(state, task, &other_sources, &volumes);
     if by_name.as_ref().is_some_and(|bound| bound.is_required) {
         return by_name;
     }
@@ -135,7 +135,7 @@ fn bind_by_volume_name(
     sources.first()?;
     // Use the service's current policy, because a pending task is not replaced when the policy changes.
     let spec = state.service(task.service).map_or(&task.spec, |service| &service.spec.task);
-    let waits = spec.node_loss_policy() == OnNodeLoss::Wait;
+    let waits_for_node = spec.node_loss_policy() == OnNodeLoss::Wait;
     let on = |node: &Node, volume: &str| {
         BoundNodes::restricted_to(
             [node.id],
@@ -151,16 +151,17 @@ fn bind_by_volume_name(
             volumes.iter().filter(|(used, _)| is_heir(used) && sources.contains(&used.source.as_str()));
         let home = homes.find_map(|(_, volume)| Some((state.node(volume.home?)?, &volume.name)));
         return match home.filter(|(node, _)| satisfies_constraints(&task.spec.placement, node)) {
-            Some((node, name)) => Some(BoundNodes { is_required: waits, ..on(node, name) }),
-            None => bind_to_existing_copies(state, task, sources, waits),
+            Some((node, name)) => Some(BoundNodes { is_required: waits_for_node, ..on(node, name) }),
+            None => bind_to_existing_copies(state, task, sources, waits_for_node),
         };
     };
-    if !waits {
+    if !waits_for_node {
         return None;
     }
     match state.node_of_task(last).filter(|node| node.status != NodeStatus::Left) {
         Some(node) => satisfies_constraints(&task.spec.placement, node).then(|| {
-            let shared = sources.iter().find(|name| last.spec.volumes().any(|its| its == **name));
+            let shared =
+                sources.iter().find(|name| last.spec.volumes().any(|last_source| last_source == **name));
             let id = node.id.to_string();
             on(
                 node,
@@ -187,13 +188,13 @@ pub(super) fn under_disk_pressure(state: &State, task: &Task) -> BTreeSet<NodeId
 /// The last task of this slot that ran with one of this task's volumes.
 fn last_task_with_volumes<'a>(state: &'a State, task: &Task, sources: &[&str]) -> Option<&'a Arc<Task>> {
     let shares = |other: &Task| other.spec.volumes().any(|name| sources.contains(&name));
-    let wrote = |other: &&Arc<Task>| {
+    let has_written = |other: &&Arc<Task>| {
         other.slot == task.slot
             && other.meta.number < task.meta.number
             && other.status.running_at.is_some()
             && shares(other)
     };
-    state.tasks_of(task.service).filter(wrote).max_by_key(|other| other.meta.number)
+    state.tasks_of(task.service).filter(has_written).max_by_key(|other| other.meta.number)
 }
 
 /// How a task uses a volume, in ascending order of importance. Read-only volumes need not exist.
@@ -208,7 +209,12 @@ pub(crate) enum VolumeAffinity {
 
 /// Binds a task to nodes that already have volumes with the same names. Prefers the nodes with the most volumes of the
 /// highest [`VolumeAffinity`].
-fn bind_to_existing_copies(state: &State, task: &Task, sources: &[&str], waits: bool) -> Option<BoundNodes> {
+fn bind_to_existing_copies(
+    state: &State,
+    task: &Task,
+    sources: &[&str],
+    waits_for_node: bool,
+) -> Option<BoundNodes> {
     let mut best: BTreeMap<(VolumeAffinity, usize), (BTreeSet<NodeId>, String)> = BTreeMap::new();
     for (node, names) in state.volumes() {
         let Some(node) = state.node(node).filter(|node| node.status != NodeStatus::Left) else { continue };
@@ -217,20 +223,21 @@ fn bind_to_existing_copies(state: &State, task: &Task, sources: &[&str], waits: 
         }
         let id = node.id.to_string();
         let placeholders = Placeholders::for_task(task, &id, &node.hostname);
-        let there = volume_affinities(&task.spec).filter(|(source, _)| sources.contains(source));
-        let there = there.map(|(source, claim)| (claim, placeholders.expand(source)));
-        let there: Vec<(VolumeAffinity, String)> = there.filter(|(_, name)| names.contains(name)).collect();
-        let Some(claim) = there.iter().map(|(claim, _)| *claim).max() else { continue };
-        let mut strongest = there.into_iter().filter(|(its, _)| *its == claim).map(|(_, name)| name);
+        let node_volumes = volume_affinities(&task.spec).filter(|(source, _)| sources.contains(source));
+        let node_volumes = node_volumes.map(|(source, claim)| (claim, placeholders.expand(source)));
+        let node_volumes: Vec<(VolumeAffinity, String)> =
+            node_volumes.filter(|(_, name)| names.contains(name)).collect();
+        let Some(claim) = node_volumes.iter().map(|(claim, _)| *claim).max() else { continue };
+        let mut strongest = node_volumes.into_iter().filter(|(its, _)| *its == claim).map(|(_, name)| name);
         let Some(name) = strongest.next() else { continue };
         best.entry((claim, strongest.count())).or_insert((BTreeSet::new(), name)).0.insert(node.id);
     }
     let ((claim, _), (mut nodes, volume)) = best.pop_last()?;
-    let mut is_required = waits && claim != VolumeAffinity::Reads;
+    let mut is_required = waits_for_node && claim != VolumeAffinity::Reads;
     if claim != VolumeAffinity::Owns {
         // Replicas are spread, each with the volume of its own node.
-        let others = state.tasks_of(task.service).filter(|other| other.slot != task.slot);
-        for other in others.filter(|other| other.desired != Desired::Remove) {
+        let other_tasks = state.tasks_of(task.service).filter(|other| other.slot != task.slot);
+        for other in other_tasks.filter(|other| other.desired != Desired::Remove) {
             is_required = false;
             if let Some(node) = other.node {
                 nodes.remove(&node);

@@ -48,12 +48,12 @@ impl CapacityCache {
         }
         for change in self.tasks.diff(state.all_tasks()) {
             let (old, new) = before_and_after(change);
-            let was = old.and_then(|task| capacity_footprint(task));
-            if was == new.and_then(|task| capacity_footprint(task)) {
+            let old_footprint = old.and_then(|task| capacity_footprint(task));
+            if old_footprint == new.and_then(|task| capacity_footprint(task)) {
                 continue;
             }
             let node = new.and_then(|task| task.node);
-            match (was, new, node.and_then(|node| self.capacities.get_mut(&node))) {
+            match (old_footprint, new, node.and_then(|node| self.capacities.get_mut(&node))) {
                 // A task that was just placed is simply added to its node.
                 (None, Some(task), Some(capacity)) if !capacity.node.status.is_lost() => {
                     capacity.add(task, now, &self.ports);

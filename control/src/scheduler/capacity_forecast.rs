@@ -12,19 +12,19 @@ use std::sync::Arc;
 /// Marks tasks that will stop once a newer task in their slot runs. They keep their resources and count against the
 /// per-node maximum, but are ignored for spreading.
 pub(super) fn mark_outgoing_tasks(state: &State, capacities: &mut [NodeCapacity]) {
-    let waits = |task: &&Arc<Task>| task.observed == Observed::Pending && task.is_wanted();
+    let is_pending = |task: &&Arc<Task>| task.observed == Observed::Pending && task.is_wanted();
     let services: BTreeSet<ServiceId> =
-        state.unscheduled_tasks().filter(waits).map(|task| task.service).collect();
+        state.unscheduled_tasks().filter(is_pending).map(|task| task.service).collect();
     for service in services.into_iter().filter(|service| is_start_first(state, *service)) {
         let mut youngest: BTreeMap<Slot, &Arc<Task>> = BTreeMap::new();
-        let mut leaving = Vec::new();
+        let mut outgoing = Vec::new();
         for task in state.tasks_of(service).filter(|task| task.is_live() && task.is_wanted()) {
             match youngest.get(&task.slot) {
-                Some(other) if other.meta.number > task.meta.number => leaving.push(task),
-                _ => leaving.extend(youngest.insert(task.slot, task)),
+                Some(other) if other.meta.number > task.meta.number => outgoing.push(task),
+                _ => outgoing.extend(youngest.insert(task.slot, task)),
             }
         }
-        for node in leaving.into_iter().filter_map(|task| task.node) {
+        for node in outgoing.into_iter().filter_map(|task| task.node) {
             // The nodes are sorted by id.
             if let Ok(at) = capacities.binary_search_by_key(&node, |capacity| capacity.node.id)
                 && !capacities[at].node.status.is_lost()

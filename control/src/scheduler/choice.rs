@@ -39,20 +39,20 @@ pub struct Criterion {
 /// The rank of a task's node if the task were placed now.
 pub(crate) fn placement_rank(state: &State, now: Timestamp, task: &Task, node: NodeId) -> PlacementRank {
     let mut node_set = NodeSet::new(state, now, Some(task.id));
-    let NodeRanking { eligible: able, rejected: unable, strategy } = node_set.rank_nodes(state, task);
-    let position = able.iter().position(|(score, _)| score.node == node);
+    let NodeRanking { eligible, rejected, strategy } = node_set.rank_nodes(state, task);
+    let position = eligible.iter().position(|(score, _)| score.node == node);
     let mut choice = PlacementRank {
         rank: position.map_or(0, |position| position as u32 + 1),
-        eligible_nodes: able.len() as u32,
+        eligible_nodes: eligible.len() as u32,
         ..PlacementRank::default()
     };
-    if let Some((failure, _)) = unable.iter().find(|(_, at)| *at == node) {
+    if let Some((failure, _)) = rejected.iter().find(|(_, at)| *at == node) {
         choice.rejection_reason = filter::describe_with_count(failure, 1);
     }
-    let other = able.iter().find(|(score, _)| score.node != node);
+    let other = eligible.iter().find(|(score, _)| score.node != node);
     choice.best_alternative = other.map(|(_, node)| node.hostname.clone());
-    if let (Some(position), Some((there, _))) = (position, other) {
-        choice.criteria = compare_criteria(task, strategy, &able[position].0, there);
+    if let (Some(position), Some((other_score, _))) = (position, other) {
+        choice.criteria = compare_criteria(task, strategy, &eligible[position].0, other_score);
     }
     choice
 }
@@ -60,58 +60,102 @@ pub(crate) fn placement_rank(state: &State, now: Timestamp, task: &Task, node: N
 pub(super) fn compare_criteria(
     task: &Task,
     strategy: PlacementStrategy,
-    here: &Score,
-    there: &Score,
+    current: &Score,
+    alternative: &Score,
 ) -> Vec<Criterion> {
     let mut criteria = Vec::new();
-    let mut add = |what: String, is: bool, one: String, other: String, order: bool| {
+    let mut add = |description: String, is: bool, current_value: String, other: String, order: bool| {
         // A criterion that applies to neither node is left out.
         if is || order {
             criteria.push(Criterion {
-                description: what,
-                current_value: one,
+                description,
+                current_value,
                 alternative_value: other,
                 is_decisive: order,
             });
         }
     };
-    let yes = |is: bool| if is { "yes" } else { "no" }.to_owned();
-    let faults = here.is_faulty || there.is_faulty;
-    let what = "repeated failures".to_owned();
-    add(what, faults, yes(here.is_faulty), yes(there.is_faulty), here.is_faulty != there.is_faulty);
-    let (mine, theirs) = (here.preference_weight.0, there.preference_weight.0);
-    let what = "weight of preferences".to_owned();
-    add(what, mine != 0 || theirs != 0, mine.to_string(), theirs.to_string(), mine != theirs);
+    let yes_no = |is: bool| if is { "yes" } else { "no" }.to_owned();
+    let faults = current.is_faulty || alternative.is_faulty;
+    let description = "repeated failures".to_owned();
+    add(
+        description,
+        faults,
+        yes_no(current.is_faulty),
+        yes_no(alternative.is_faulty),
+        current.is_faulty != alternative.is_faulty,
+    );
+    let (current_score, alternative_score) = (current.preference_weight.0, alternative.preference_weight.0);
+    let description = "weight of preferences".to_owned();
+    add(
+        description,
+        current_score != 0 || alternative_score != 0,
+        current_score.to_string(),
+        alternative_score.to_string(),
+        current_score != alternative_score,
+    );
     let levels = task.spec.placement.preferences.iter().filter_map(|preference| match preference {
         PlacementPreference::Spread(key) => Some(key),
         PlacementPreference::Weighted { .. } => None,
     });
-    for ((key, mine), theirs) in levels.zip(&here.spread_counts).zip(&there.spread_counts) {
-        let what = format!("tasks of {} with its {key}", task.service_name);
-        add(what, true, mine.to_string(), theirs.to_string(), mine != theirs);
+    for ((key, current_score), alternative_score) in
+        levels.zip(&current.spread_counts).zip(&alternative.spread_counts)
+    {
+        let description = format!("tasks of {} with its {key}", task.service_name);
+        add(
+            description,
+            true,
+            current_score.to_string(),
+            alternative_score.to_string(),
+            current_score != alternative_score,
+        );
     }
     let name = &task.service_name;
-    let share = |of: u64| format!("{} %", (u64::MAX - of) / 20_000);
-    let (mine, theirs) = (here.tie_breaker, there.tie_breaker);
+    let share = |tie_breaker: u64| format!("{} %", (u64::MAX - tie_breaker) / 20_000);
+    let (current_score, alternative_score) = (current.tie_breaker, alternative.tie_breaker);
     match strategy {
         PlacementStrategy::Spread => {
-            let what = format!("tasks of {name} on it");
-            add(what, true, mine[0].to_string(), theirs[0].to_string(), mine[0] != theirs[0]);
-            add("tasks on it".into(), true, mine[1].to_string(), theirs[1].to_string(), mine[1] != theirs[1]);
+            let description = format!("tasks of {name} on it");
+            add(
+                description,
+                true,
+                current_score[0].to_string(),
+                alternative_score[0].to_string(),
+                current_score[0] != alternative_score[0],
+            );
+            add(
+                "tasks on it".into(),
+                true,
+                current_score[1].to_string(),
+                alternative_score[1].to_string(),
+                current_score[1] != alternative_score[1],
+            );
         }
         PlacementStrategy::BinPack => {
             add(
                 "reserved after placement".into(),
                 true,
-                share(mine[0]),
-                share(theirs[0]),
-                mine[0] != theirs[0],
+                share(current_score[0]),
+                share(alternative_score[0]),
+                current_score[0] != alternative_score[0],
             );
-            let tasks = |of: u64| (u64::MAX - of).to_string();
-            add("tasks on it".into(), true, tasks(mine[1]), tasks(theirs[1]), mine[1] != theirs[1]);
+            let tasks = |tie_breaker: u64| (u64::MAX - tie_breaker).to_string();
+            add(
+                "tasks on it".into(),
+                true,
+                tasks(current_score[1]),
+                tasks(alternative_score[1]),
+                current_score[1] != alternative_score[1],
+            );
         }
     }
-    add("id".into(), true, here.node.to_string(), there.node.to_string(), here.node != there.node);
+    add(
+        "id".into(),
+        true,
+        current.node.to_string(),
+        alternative.node.to_string(),
+        current.node != alternative.node,
+    );
     if let Some(first) = criteria.iter().position(|criterion| criterion.is_decisive) {
         criteria.truncate(first + 1);
     }

@@ -96,36 +96,36 @@ pub(super) fn check_eligibility(
         return Some(FilterFailure::Taint(taint.to_string()));
     }
     let devices = spec.containers.iter().flat_map(|container| &container.options.devices);
-    let mut named = devices.filter(|device| device.is_cdi());
-    let missing = named.find(|device| !node.description.devices.contains(&device.source));
+    let mut cdi_devices = devices.filter(|device| device.is_cdi());
+    let missing = cdi_devices.find(|device| !node.description.devices.contains(&device.source));
     let missing = missing.map(|device| FilterFailure::Device(device.source.clone()));
     missing.or_else(|| (node.has_disk_pressure() && !is_bound).then_some(FilterFailure::DiskPressure))
 }
 
-/// Checks that the node has enough free resources for a task. `same` is the number of its service's tasks there.
+/// Checks that the node has enough free resources for a task. `service_tasks` is the number of its service's tasks there.
 pub(super) fn check_capacity(
     capacity: &NodeCapacity,
     spec: &TaskSpec,
-    same: u32,
+    service_tasks: u32,
     ports: &HostPorts,
 ) -> Option<FilterFailure> {
     let max = spec.placement.max_per_node;
-    if max != 0 && same >= max {
+    if max != 0 && service_tasks >= max {
         return Some(FilterFailure::MaxPerNode(max));
     }
-    let wanted = spec.total_reservations();
-    if wanted.nano_cpus > capacity.free_resources.nano_cpus {
+    let reservations = spec.total_reservations();
+    if reservations.nano_cpus > capacity.free_resources.nano_cpus {
         return Some(FilterFailure::Cpus);
     }
-    if wanted.memory_bytes > capacity.free_resources.memory_bytes {
+    if reservations.memory_bytes > capacity.free_resources.memory_bytes {
         return Some(FilterFailure::Memory);
     }
-    let left = |kind| capacity.generic_resources.get(kind).map_or(0, crate::model::GenericResource::len);
-    if let Some((kind, _)) = spec.resources.generic.iter().find(|(kind, count)| **count > left(*kind)) {
+    let available = |kind| capacity.generic_resources.get(kind).map_or(0, crate::model::GenericResource::len);
+    if let Some((kind, _)) = spec.resources.generic.iter().find(|(kind, count)| **count > available(*kind)) {
         return Some(FilterFailure::Generic(kind.clone()));
     }
-    let taken = ports.iter().find(|port| capacity.host_ports.contains(port));
-    taken.map(|(port, _)| FilterFailure::HostPort(*port))
+    let conflicting_port = ports.iter().find(|port| capacity.host_ports.contains(port));
+    conflicting_port.map(|(port, _)| FilterFailure::HostPort(*port))
 }
 
 /// How far a rejected node is from fitting. Failing a later filter is closer; ties go to the smaller shortfall.
@@ -138,7 +138,7 @@ fn describe_shortfall(
     spec: &TaskSpec,
 ) -> Option<(FitDistance, String)> {
     let (host, description) = (&capacity.node.hostname, &capacity.node.description);
-    let wanted = spec.total_reservations();
+    let reservations = spec.total_reservations();
     let share = |missing: u64, requested: u64| missing.saturating_mul(1_000_000) / requested.max(1);
     let (stage, share, text) = match failure {
         FilterFailure::Unseen
@@ -171,17 +171,17 @@ fn describe_shortfall(
         FilterFailure::Taint(taint) => (3, 0, format!("{host} is tainted {taint}")),
         FilterFailure::Device(name) => {
             let kind = parse_cdi_name(name).map_or("", |(kind, _)| kind);
-            let same = |other: &&String| parse_cdi_name(other).is_some_and(|(its, _)| its == kind);
-            let others: Vec<&str> = description
+            let is_same_kind = |other: &&String| parse_cdi_name(other).is_some_and(|(its, _)| its == kind);
+            let other_devices: Vec<&str> = description
                 .devices
                 .iter()
-                .filter(same)
+                .filter(is_same_kind)
                 .take(LISTED_DEVICES_MAX)
                 .map(String::as_str)
                 .collect();
-            let text = match others.is_empty() {
+            let text = match other_devices.is_empty() {
                 true => format!("{host} has no {kind}"),
-                false => format!("{host} has {}", others.join(", ")),
+                false => format!("{host} has {}", other_devices.join(", ")),
             };
             (4, 0, text)
         }
@@ -189,12 +189,12 @@ fn describe_shortfall(
         FilterFailure::Affinity(_) => (4, 0, String::new()),
         FilterFailure::MaxPerNode(_) => (5, 0, String::new()),
         FilterFailure::Cpus => {
-            let missing = wanted.nano_cpus - capacity.free_resources.nano_cpus;
-            (6, share(missing, wanted.nano_cpus), format!("{host} lacks {} CPUs", DisplayCpus(missing)))
+            let missing = reservations.nano_cpus - capacity.free_resources.nano_cpus;
+            (6, share(missing, reservations.nano_cpus), format!("{host} lacks {} CPUs", DisplayCpus(missing)))
         }
         FilterFailure::Memory => {
-            let missing = wanted.memory_bytes - capacity.free_resources.memory_bytes;
-            (7, share(missing, wanted.memory_bytes), format!("{host} lacks {}", DisplayBytes(missing)))
+            let missing = reservations.memory_bytes - capacity.free_resources.memory_bytes;
+            (7, share(missing, reservations.memory_bytes), format!("{host} lacks {}", DisplayBytes(missing)))
         }
         FilterFailure::Generic(kind) => {
             let requested = spec.resources.generic.get(kind).copied().unwrap_or(0);
@@ -218,8 +218,8 @@ impl fmt::Display for DisplayCpus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Rounded up, so that the number shown is sufficient.
         let thousandths = self.0.div_ceil(1_000_000);
-        let (whole, rest) = (thousandths / 1000, thousandths % 1000);
-        let digits = format!("{rest:03}");
+        let (whole, fraction) = (thousandths / 1000, thousandths % 1000);
+        let digits = format!("{fraction:03}");
         match digits.trim_end_matches('0') {
             "" => write!(f, "{whole}"),
             digits => write!(f, "{whole}.{digits}"),
@@ -277,8 +277,9 @@ impl FilterFailures {
     /// Each reason as a message, in the order of the filters, then the node that came closest, and the advice.
     pub(crate) fn message(&self) -> Vec<String> {
         let mut text: Vec<String> = self.reason_counts().into_iter().map(|(text, _)| text).collect();
-        let more = [self.describe_closest_node(), &self.fix_hint].into_iter().filter(|text| !text.is_empty());
-        text.extend(more.map(str::to_owned));
+        let details =
+            [self.describe_closest_node(), &self.fix_hint].into_iter().filter(|text| !text.is_empty());
+        text.extend(details.map(str::to_owned));
         text
     }
 }
@@ -290,13 +291,13 @@ pub(super) fn describe_with_count(failure: &FilterFailure, count: u32) -> String
     }
 }
 
-/// Describes why nodes are excluded. `nodes` is a hostname or a node count, and `are` is the matching verb form.
-pub(super) fn describe_failure(failure: &FilterFailure, nodes: &str, are: &str) -> String {
+/// Describes why nodes are excluded. `nodes` is a hostname or a node count, and `verb` is the matching verb form.
+pub(super) fn describe_failure(failure: &FilterFailure, nodes: &str, verb: &str) -> String {
     match failure {
         FilterFailure::Unseen => format!("{nodes} not ready"),
-        FilterFailure::Paused => format!("{nodes} {are} paused"),
-        FilterFailure::Drained => format!("{nodes} {are} drained"),
-        FilterFailure::ShuttingDown => format!("{nodes} {are} shutting down"),
+        FilterFailure::Paused => format!("{nodes} {verb} paused"),
+        FilterFailure::Drained => format!("{nodes} {verb} drained"),
+        FilterFailure::ShuttingDown => format!("{nodes} {verb} shutting down"),
         FilterFailure::Outdated(_) => {
             format!("rswarm is too old for the requested options on {nodes}")
         }

@@ -218,11 +218,11 @@ impl CandidateGroup {
             }
         }
         for (index, capacity) in node_set.capacities.iter().enumerate() {
-            let Some(leaving) = capacity.pending_replacements.get(&self.service) else { continue };
+            let Some(outgoing) = capacity.pending_replacements.get(&self.service) else { continue };
             let leaf = &self.leaves[self.leaf_of[index] as usize];
             for (counts, branch) in self.branch_task_counts.iter_mut().zip(&leaf.branches) {
                 let count = &mut counts[*branch as usize];
-                *count = count.saturating_sub(*leaving);
+                *count = count.saturating_sub(*outgoing);
             }
         }
     }
@@ -237,9 +237,9 @@ impl CandidateGroup {
         }
         for term in self.affinity_terms.iter_mut().filter(|term| term.target == Some(service)) {
             term.total_tasks = term.total_tasks.saturating_add_signed(count);
-            if let Some(over) = term.topology_column {
-                let near = &mut term.tasks_per_domain[leaf.domains[over] as usize];
-                *near = near.saturating_add_signed(count);
+            if let Some(column) = term.topology_column {
+                let domain_tasks = &mut term.tasks_per_domain[leaf.domains[column] as usize];
+                *domain_tasks = domain_tasks.saturating_add_signed(count);
             }
         }
     }
@@ -295,14 +295,14 @@ impl CandidateGroup {
     fn fill_heaps(&mut self, node_set: &NodeSet) {
         let mut entries: Vec<Vec<Reverse<HeapEntry>>> = self.leaves.iter().map(|_| Vec::new()).collect();
         for (index, capacity) in (0u32..).zip(&node_set.capacities) {
-            let stamp = &mut self.node_versions[index as usize];
-            *stamp += 1;
-            let stamp = *stamp;
-            if let Some(own) = self.node_score(capacity, index) {
+            let node_version = &mut self.node_versions[index as usize];
+            *node_version += 1;
+            let node_version = *node_version;
+            if let Some(node_score) = self.node_score(capacity, index) {
                 entries[self.leaf_of[index as usize] as usize].push(Reverse(HeapEntry {
-                    node_score: own,
+                    node_score,
                     node_index: index,
-                    version: stamp,
+                    version: node_version,
                 }));
             }
         }
@@ -316,22 +316,22 @@ impl CandidateGroup {
         let changes = &node_set.change_log[self.applied_changes..];
         self.applied_changes = node_set.change_log.len();
         // The first task of a service with self-affinity excludes all nodes outside its topology domain.
-        let began = self.is_first_self_affine();
+        let was_first = self.is_first_self_affine();
         for (index, service, touch) in changes {
             self.count_tasks(*index, *service, if *touch == TaskChange::Given { 1 } else { -1 });
         }
         if !changes.is_empty() {
             self.count_skews(node_set);
         }
-        if changes.len() > node_set.capacities.len() || began != self.is_first_self_affine() {
+        if changes.len() > node_set.capacities.len() || was_first != self.is_first_self_affine() {
             return self.fill_heaps(node_set);
         }
         for (index, ..) in changes {
             self.node_versions[*index as usize] += 1;
-            let stamp = self.node_versions[*index as usize];
-            if let Some(own) = self.node_score(&node_set.capacities[*index as usize], *index) {
+            let node_version = self.node_versions[*index as usize];
+            if let Some(node_score) = self.node_score(&node_set.capacities[*index as usize], *index) {
                 let leaf = &mut self.leaves[self.leaf_of[*index as usize] as usize];
-                leaf.heap.push(Reverse(HeapEntry { node_score: own, node_index: *index, version: stamp }));
+                leaf.heap.push(Reverse(HeapEntry { node_score, node_index: *index, version: node_version }));
             }
         }
     }
@@ -348,16 +348,16 @@ impl CandidateGroup {
     /// The node's own part of the score; `None` if it cannot take a task.
     fn node_score(&self, capacity: &NodeCapacity, index: u32) -> Option<NodeScore> {
         let fixed = self.static_scores[index as usize];
-        let same = capacity.service_task_count(self.service);
-        if !fixed.open || filter::check_capacity(capacity, &self.spec, same, &self.ports).is_some() {
+        let service_tasks = capacity.service_task_count(self.service);
+        if !fixed.open || filter::check_capacity(capacity, &self.spec, service_tasks, &self.ports).is_some() {
             return None;
         }
         let mut soft = fixed.preference_weight;
         for term in self.affinity_terms.iter().filter(|term| term.topology_column.is_none()) {
-            let near = term.target.is_some_and(|target| capacity.service_task_count(target) > 0);
+            let is_colocated = term.target.is_some_and(|target| capacity.service_task_count(target) > 0);
             match term.affinity_kind {
-                AffinityKind::Prefer(weight) => soft += if near { weight } else { 0 },
-                demand if self.is_term_satisfied(term, demand, near) => {}
+                AffinityKind::Prefer(weight) => soft += if is_colocated { weight } else { 0 },
+                demand if self.is_term_satisfied(term, demand, is_colocated) => {}
                 AffinityKind::Near | AffinityKind::Far => return None,
             }
         }
@@ -375,11 +375,11 @@ impl CandidateGroup {
         })
     }
 
-    /// Whether a rule is met, given whether its target is `near`.
-    fn is_term_satisfied(&self, term: &AffinityTerm, demand: AffinityKind, near: bool) -> bool {
+    /// Whether a rule is met, given whether its target is `is_colocated`.
+    fn is_term_satisfied(&self, term: &AffinityTerm, demand: AffinityKind, is_colocated: bool) -> bool {
         match demand {
-            AffinityKind::Near => near || self.is_first(term),
-            AffinityKind::Far => !near,
+            AffinityKind::Near => is_colocated || self.is_first(term),
+            AffinityKind::Far => !is_colocated,
             AffinityKind::Prefer(_) => true,
         }
     }
@@ -388,11 +388,11 @@ impl CandidateGroup {
     fn leaf_weight(&self, leaf: &TopologyLeaf) -> Result<i64, &AffinityTerm> {
         let mut soft = 0;
         for term in &self.affinity_terms {
-            let Some(over) = term.topology_column else { continue };
-            let near = term.tasks_per_domain[leaf.domains[over] as usize] > 0;
+            let Some(column) = term.topology_column else { continue };
+            let is_colocated = term.tasks_per_domain[leaf.domains[column] as usize] > 0;
             match term.affinity_kind {
-                AffinityKind::Prefer(weight) => soft += if near { weight } else { 0 },
-                demand if self.is_term_satisfied(term, demand, near) => {}
+                AffinityKind::Prefer(weight) => soft += if is_colocated { weight } else { 0 },
+                demand if self.is_term_satisfied(term, demand, is_colocated) => {}
                 AffinityKind::Near | AffinityKind::Far => return Err(term),
             }
         }
@@ -409,23 +409,23 @@ impl CandidateGroup {
             }
             let stamps = &self.node_versions;
             let heap = &mut self.leaves[number].heap;
-            let mut passed = Vec::new();
+            let mut skipped = Vec::new();
             while let Some(Reverse(top)) = heap.peek() {
                 let is_valid = stamps[top.node_index as usize] == top.version;
                 if is_valid && !avoided.contains(&top.node_index) {
                     break;
                 }
-                passed.extend(heap.pop().filter(|_| is_valid));
+                skipped.extend(heap.pop().filter(|_| is_valid));
             }
             let top = heap.peek().map(|Reverse(top)| (top.node_score, top.node_index));
-            heap.extend(passed);
-            let Some((own, index)) = top else { continue };
-            let own = NodeScore { preference_weight: Reverse(own.preference_weight.0 + soft), ..own };
-            let better = best.as_ref().is_none_or(|(other, _, leaf)| {
-                self.compare((&own, number), (other, *leaf)) == Ordering::Less
+            heap.extend(skipped);
+            let Some((score, index)) = top else { continue };
+            let score = NodeScore { preference_weight: Reverse(score.preference_weight.0 + soft), ..score };
+            let is_better = best.as_ref().is_none_or(|(other, _, leaf)| {
+                self.compare((&score, number), (other, *leaf)) == Ordering::Less
             });
-            if better {
-                best = Some((own, index, number));
+            if is_better {
+                best = Some((score, index, number));
             }
         }
         best.map(|(_, index, _)| index)
@@ -434,15 +434,19 @@ impl CandidateGroup {
     /// Compares two nodes, each given with its leaf. This is the whole scheduling policy. In order, it prefers nodes on
     /// which the service does not keep failing, the highest weights, the branches with the fewest of the service's
     /// tasks, and finally the placement strategy's choice.
-    fn compare(&self, (one, its): (&NodeScore, usize), (other, others): (&NodeScore, usize)) -> Ordering {
+    fn compare(
+        &self,
+        (score, leaf_index): (&NodeScore, usize),
+        (other, other_leaf): (&NodeScore, usize),
+    ) -> Ordering {
         let spread_counts = |leaf: usize| {
             let branches = self.leaves[leaf].branches.iter();
             self.branch_task_counts.iter().zip(branches).map(|(counts, branch)| counts[*branch as usize])
         };
-        (one.is_faulty, one.preference_weight)
+        (score.is_faulty, score.preference_weight)
             .cmp(&(other.is_faulty, other.preference_weight))
-            .then_with(|| spread_counts(its).cmp(spread_counts(others)))
-            .then_with(|| (one.tie_breaker, one.node).cmp(&(other.tie_breaker, other.node)))
+            .then_with(|| spread_counts(leaf_index).cmp(spread_counts(other_leaf)))
+            .then_with(|| (score.tie_breaker, score.node).cmp(&(other.tie_breaker, other.node)))
     }
 
     /// A node's score; `None` if it cannot take a task.
@@ -482,8 +486,8 @@ impl CandidateGroup {
             return Some(FilterFailure::Affinity(skew.message()));
         }
         let unmet = self.affinity_terms.iter().filter(|term| term.topology_column.is_none()).find(|term| {
-            let near = term.target.is_some_and(|target| capacity.service_task_count(target) > 0);
-            !self.is_term_satisfied(term, term.affinity_kind, near)
+            let is_colocated = term.target.is_some_and(|target| capacity.service_task_count(target) > 0);
+            !self.is_term_satisfied(term, term.affinity_kind, is_colocated)
         });
         if let Some(term) = unmet {
             return Some(affinity(term));
@@ -497,12 +501,14 @@ fn strategy_tie_breaker(
     strategy: PlacementStrategy,
     capacity: &NodeCapacity,
     spec: &TaskSpec,
-    (same, total): (u32, u32),
+    (service_tasks, total): (u32, u32),
 ) -> [u64; 3] {
-    let (same, total) = (u64::from(same), u64::from(total));
+    let (service_tasks, total) = (u64::from(service_tasks), u64::from(total));
     match strategy {
-        PlacementStrategy::Spread => [same, total, 0],
-        PlacementStrategy::BinPack => [u64::MAX - capacity.reserved_share_with(spec), u64::MAX - total, same],
+        PlacementStrategy::Spread => [service_tasks, total, 0],
+        PlacementStrategy::BinPack => {
+            [u64::MAX - capacity.reserved_share_with(spec), u64::MAX - total, service_tasks]
+        }
     }
 }
 
@@ -514,9 +520,9 @@ fn affinity_terms(
     column: &mut impl FnMut(&mut NodeSet, &ConstraintKey) -> usize,
 ) -> Vec<AffinityTerm> {
     let mut terms = Vec::new();
-    let term = |target, over, demand, text| AffinityTerm {
+    let term = |target, topology, demand, text| AffinityTerm {
         target,
-        topology_column: over,
+        topology_column: topology,
         affinity_kind: demand,
         message: text,
         tasks_per_domain: Vec::new(),
@@ -525,7 +531,7 @@ fn affinity_terms(
     for rule in &task.spec.placement.affinities {
         let target =
             state.service_by_name(&sibling(&task.service_name, &rule.service)).map(|service| service.id);
-        let over = rule.topology_key.as_ref().map(|key| column(node_set, key));
+        let topology = rule.topology_key.as_ref().map(|key| column(node_set, key));
         let domain_suffix =
             rule.topology_key.as_ref().map_or(String::new(), |key| format!(" in the same {key}"));
         let name = &rule.service;
@@ -539,17 +545,17 @@ fn affinity_terms(
             }
             (AffinityRule::Apart, Some(weight)) => (AffinityKind::Prefer(-i64::from(weight)), String::new()),
         };
-        terms.push(term(target, over, demand, text));
+        terms.push(term(target, topology, demand, text));
     }
-    for (other, over) in node_set.anti_affine_services(&task.service_name) {
+    for (other, topology) in node_set.anti_affine_services(&task.service_name) {
         if other == task.service {
             continue;
         }
         let name = state.service(other).map_or(String::new(), |service| service.spec.name.clone());
-        let over = over.as_ref().map(|key| column(node_set, key));
+        let topology = topology.as_ref().map(|key| column(node_set, key));
         terms.push(term(
             Some(other),
-            over,
+            topology,
             AffinityKind::Far,
             format!("{name}, which has anti-affinity to it,"),
         ));

@@ -59,8 +59,8 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) -> Option<Change> {
         node_set.avoid_nodes(no_heartbeat);
     }
     let assign = |builder: &mut PlanBuilder, node_set: &mut NodeSet, task: &Task| {
-        let found = node_set.place_task(builder.state(), task);
-        let Some((node, claims)) = found else { return false };
+        let placement = node_set.place_task(builder.state(), task);
+        let Some((node, claims)) = placement else { return false };
         builder.propose(Change::Assign { task: task.id, node, claims });
         placement_group::assign_volume_homes(builder, task, node);
         true
@@ -78,8 +78,8 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) -> Option<Change> {
         }
         match preemption.awaited_nodes.get(&task.id) {
             Some(host) => {
-                let which = if task.status.nominated_node.is_some() { "preempted" } else { "other" };
-                let note = format!("waiting for {which} tasks to stop on {host}");
+                let qualifier = if task.status.nominated_node.is_some() { "preempted" } else { "other" };
+                let note = format!("waiting for {qualifier} tasks to stop on {host}");
                 builder.record_pending_reason(&task, &note, Some(crate::model::PendingReason::Other));
             }
             None => waiting.push(task),
@@ -107,7 +107,7 @@ pub(crate) fn schedule(builder: &mut PlanBuilder) -> Option<Change> {
         let note = notes.entry(key).or_insert_with(|| {
             node_set
                 .filter_failures(builder.state(), &task)
-                .map(|no| (format!("{no}{obstacle}"), no.pending_reason()))
+                .map(|failures| (format!("{failures}{obstacle}"), failures.pending_reason()))
         });
         if let Some((note, reason)) = note {
             builder.record_pending_reason(&task, note, Some(*reason));
@@ -133,17 +133,17 @@ pub(crate) fn eligibility_failures(
     service_name: &str,
     spec: &TaskSpec,
 ) -> Option<filter::FilterFailures> {
-    let mut refusals = filter::FilterFailures::default();
+    let mut failures = filter::FilterFailures::default();
     for node in state.nodes().filter(|node| node.status != NodeStatus::Left) {
         let capacity = NodeCapacity::new(state, node, state.cluster_time(), None, &BTreeMap::new());
         let may_be_bound = spec.volumes().next().is_some();
-        refusals.add(
+        failures.add(
             filter::check_eligibility(&capacity, service_name, spec, may_be_bound)?,
             &capacity,
             spec,
         );
     }
-    Some(refusals)
+    Some(failures)
 }
 
 #[cfg(test)]

@@ -34,9 +34,9 @@ impl NodeSet {
         let probe = Task { spec, spec_version, ..task.clone() };
         let index = self.index_of(home.id)?;
         self.remove_task(state, task, index);
-        let better = self.compare_with_current(state, &probe, index);
+        let better_node = self.compare_with_current(state, &probe, index);
         self.put(state, task, index, &task.claims);
-        better
+        better_node
     }
 
     /// Moves a task from its own node to another.
@@ -46,24 +46,29 @@ impl NodeSet {
         self.move_slot(state, task, from, to);
     }
 
-    fn compare_with_current(&mut self, state: &State, probe: &Task, here: u32) -> Option<BetterNode> {
-        let (group, capacities, left) = self.candidate_group(state, probe);
-        let there = group.best_node(left).filter(|there| *there != here)?;
-        let [mine, other] = [here, there].map(|index| &capacities[index as usize]);
-        let best = group.score_of(other, there)?;
+    fn compare_with_current(
+        &mut self,
+        state: &State,
+        probe: &Task,
+        current_index: u32,
+    ) -> Option<BetterNode> {
+        let (group, capacities, vacating_nodes) = self.candidate_group(state, probe);
+        let best_index = group.best_node(vacating_nodes).filter(|best_index| *best_index != current_index)?;
+        let [current, other] = [current_index, best_index].map(|index| &capacities[index as usize]);
+        let best = group.score_of(other, best_index)?;
         let (node, name) = (other.node.id, &other.node.hostname);
-        let Some(score) = group.score_of(mine, here) else {
-            let failure = group.filter_failure(mine, here)?;
+        let Some(score) = group.score_of(current, current_index) else {
+            let failure = group.filter_failure(current, current_index)?;
             // Only these failures justify a move. Any other arose after the task was placed.
             return match failure {
                 FilterFailure::Affinity(_)
                 | FilterFailure::MaxPerNode(_)
                 | FilterFailure::Cpus
                 | FilterFailure::Memory => {
-                    let why = super::filter::describe_with_count(&failure, 1);
+                    let reason = super::filter::describe_with_count(&failure, 1);
                     Some(BetterNode {
                         node,
-                        reason: format!("{name} is eligible, and the current node is not: {why}"),
+                        reason: format!("{name} is eligible, and the current node is not: {reason}"),
                     })
                 }
                 _ => None,

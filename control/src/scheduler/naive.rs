@@ -12,15 +12,15 @@ use std::time::Duration;
 /// The placements of the pending tasks, in the order in which they are decided.
 pub(super) fn assignments(state: &State, now: Timestamp) -> Vec<Change> {
     let mut transaction = Transaction::new(state.clone(), state.applied_index() + 1, now);
-    let waits =
+    let is_pending =
         |task: &&Arc<Task>| task.observed == Observed::Pending && task.node.is_none() && task.is_wanted();
-    let mut pending: Vec<Arc<Task>> = state.tasks().filter(waits).cloned().collect();
+    let mut pending: Vec<Arc<Task>> = state.tasks().filter(is_pending).cloned().collect();
     pending.sort_by_key(|task| task.meta.number);
     let mut changes = Vec::new();
     let mut place = |task: &Arc<Task>| {
         let state = &transaction.state;
-        let able = state.nodes().filter(|node| can_run(state, node, task));
-        let Some(node) = able.min_by_key(|node| score(state, node, task, now)) else { return false };
+        let eligible = state.nodes().filter(|node| can_run(state, node, task));
+        let Some(node) = eligible.min_by_key(|node| score(state, node, task, now)) else { return false };
         let change = Change::Assign { task: task.id, node: node.id, claims: claims(state, node, task) };
         transaction.apply(&change).expect("the chosen node has free capacity");
         changes.push(change);
@@ -41,12 +41,12 @@ pub(super) fn assignments(state: &State, now: Timestamp) -> Vec<Change> {
 
 fn meets(node: &Node, constraint: &Constraint) -> bool {
     let value = attribute_value(node, &constraint.key).to_lowercase();
-    let wanted = |value: &String| match constraint.key {
+    let normalize = |value: &String| match constraint.key {
         ConstraintKey::PlatformArch => value.replace("amd64", "x86_64").replace("arm64", "aarch64"),
         _ => value.to_lowercase(),
     };
-    let listed = constraint.values.iter().any(|text| wanted(text) == value);
-    listed == (constraint.op == ConstraintOp::Equal)
+    let is_listed = constraint.values.iter().any(|text| normalize(text) == value);
+    is_listed == (constraint.op == ConstraintOp::Equal)
 }
 
 fn attribute_value(node: &Node, key: &ConstraintKey) -> String {
@@ -63,18 +63,23 @@ fn attribute_value(node: &Node, key: &ConstraintKey) -> String {
 
 /// The nodes of the tasks of a service that are not being stopped.
 fn task_nodes(state: &State, service: ServiceId) -> Vec<Arc<Node>> {
-    let stays = |task: &&Arc<Task>| task.service == service && task.is_live() && task.is_wanted();
-    let homes = state.tasks().filter(stays).filter_map(|task| state.node(task.node?));
+    let is_active = |task: &&Arc<Task>| task.service == service && task.is_live() && task.is_wanted();
+    let homes = state.tasks().filter(is_active).filter_map(|task| state.node(task.node?));
     homes.filter(|node| !node.status.is_lost()).cloned().collect()
 }
 
 /// The number of a service's tasks in the same topology domain as a node.
-fn tasks_in_domain(state: &State, node: &Node, service: ServiceId, over: Option<&ConstraintKey>) -> usize {
-    let same = |other: &&Arc<Node>| match over {
+fn tasks_in_domain(
+    state: &State,
+    node: &Node,
+    service: ServiceId,
+    topology_key: Option<&ConstraintKey>,
+) -> usize {
+    let in_same_domain = |other: &&Arc<Node>| match topology_key {
         None => other.id == node.id,
         Some(key) => attribute_value(other, key) == attribute_value(node, key),
     };
-    task_nodes(state, service).iter().filter(same).count()
+    task_nodes(state, service).iter().filter(in_same_domain).count()
 }
 
 fn live_tasks(state: &State, node: NodeId) -> Vec<Arc<Task>> {
@@ -99,9 +104,9 @@ fn free_names(state: &State, node: &Node, kind: &str) -> BTreeSet<String> {
 }
 
 fn claims(state: &State, node: &Node, task: &Task) -> ResourceClaims {
-    let named =
+    let is_named =
         |kind: &&String| matches!(node.description.generic.get(*kind), Some(GenericResource::Named(_)));
-    let kinds = task.spec.resources.generic.keys().filter(named);
+    let kinds = task.spec.resources.generic.keys().filter(is_named);
     let first = |kind: &String| {
         let count = task.spec.resources.generic[kind] as usize;
         (kind.clone(), free_names(state, node, kind).into_iter().take(count).collect())
@@ -112,7 +117,9 @@ fn claims(state: &State, node: &Node, task: &Task) -> ResourceClaims {
 fn can_run(state: &State, node: &Node, task: &Task) -> bool {
     let placement = &task.spec.placement;
     let live_tasks = live_tasks(state, node.id);
-    let sum = |of: fn(&Task) -> u64| live_tasks.iter().map(|task| of(task)).sum::<u64>() + of(task);
+    let sum = |amount_of: fn(&Task) -> u64| {
+        live_tasks.iter().map(|task| amount_of(task)).sum::<u64>() + amount_of(task)
+    };
     let fits = sum(|task| task.spec.total_reservations().nano_cpus) <= node.description.capacity.nano_cpus
         && sum(|task| task.spec.total_reservations().memory_bytes) <= node.description.capacity.memory_bytes;
     let generic =
@@ -132,7 +139,7 @@ fn can_run(state: &State, node: &Node, task: &Task) -> bool {
     let equipped = devices
         .filter(|device| device.is_cdi())
         .all(|device| node.description.devices.contains(&device.source));
-    let same = tasks_in_domain(state, node, task.service, None);
+    let service_tasks = tasks_in_domain(state, node, task.service, None);
     let built = placement.platforms.is_empty()
         || placement.platforms.iter().any(|p| p.runs_on(&node.description.os, &node.description.arch));
     node.status == NodeStatus::Ready
@@ -143,7 +150,7 @@ fn can_run(state: &State, node: &Node, task: &Task) -> bool {
         && !tainted
         && equipped
         && satisfies_affinities(state, node, task)
-        && (placement.max_per_node == 0 || same < placement.max_per_node as usize)
+        && (placement.max_per_node == 0 || service_tasks < placement.max_per_node as usize)
         && fits
         && generic
         && live_tasks.iter().all(|other| ports(state, other).is_disjoint(&ports(state, task)))
@@ -151,27 +158,29 @@ fn can_run(state: &State, node: &Node, task: &Task) -> bool {
 
 /// Whether the node satisfies the task's affinity rules, and other services' anti-affinity rules that target it.
 fn satisfies_affinities(state: &State, node: &Node, task: &Task) -> bool {
-    let own = task.spec.placement.affinities.iter().filter(|rule| rule.weight.is_none()).all(|rule| {
-        let target = state.service_by_name(&rule.service).map(|service| service.id);
-        let there =
-            target.map_or(0, |target| tasks_in_domain(state, node, target, rule.topology_key.as_ref()));
-        match rule.rule {
-            AffinityRule::Apart => there == 0,
-            AffinityRule::Together => {
-                there > 0 || target == Some(task.service) && task_nodes(state, task.service).is_empty()
+    let meets_own_rules =
+        task.spec.placement.affinities.iter().filter(|rule| rule.weight.is_none()).all(|rule| {
+            let target = state.service_by_name(&rule.service).map(|service| service.id);
+            let domain_tasks =
+                target.map_or(0, |target| tasks_in_domain(state, node, target, rule.topology_key.as_ref()));
+            match rule.rule {
+                AffinityRule::Apart => domain_tasks == 0,
+                AffinityRule::Together => {
+                    domain_tasks > 0
+                        || target == Some(task.service) && task_nodes(state, task.service).is_empty()
+                }
             }
-        }
-    });
-    let others = state.services().filter(|service| service.id != task.service).all(|service| {
+        });
+    let meets_other_rules = state.services().filter(|service| service.id != task.service).all(|service| {
         let rules = service.spec.task.placement.affinities.iter();
-        let against = |rule: &&Affinity| {
+        let excludes_task = |rule: &&Affinity| {
             rule.weight.is_none() && rule.rule == AffinityRule::Apart && rule.service == task.service_name
         };
         rules
-            .filter(against)
+            .filter(excludes_task)
             .all(|rule| tasks_in_domain(state, node, service.id, rule.topology_key.as_ref()) == 0)
     });
-    own && others
+    meets_own_rules && meets_other_rules
 }
 
 type Score = (bool, i64, Vec<usize>, Vec<u64>, NodeId);
@@ -196,19 +205,19 @@ fn score(state: &State, node: &Node, task: &Task, now: Timestamp) -> Score {
             }
             PlacementPreference::Spread(key) => {
                 keys.push(key);
-                let alike = |other: &&Arc<Node>| {
+                let in_same_domain = |other: &&Arc<Node>| {
                     keys.iter().all(|key| attribute_value(other, key) == attribute_value(node, key))
                 };
-                levels.push(task_nodes(state, task.service).iter().filter(alike).count());
+                levels.push(task_nodes(state, task.service).iter().filter(in_same_domain).count());
             }
         }
     }
     for rule in &placement.affinities {
         let target = state.service_by_name(&rule.service).map(|service| service.id);
-        let there =
+        let is_colocated =
             target.is_some_and(|target| tasks_in_domain(state, node, target, rule.topology_key.as_ref()) > 0);
         let sign = if rule.rule == AffinityRule::Apart { -1 } else { 1 };
-        soft += sign * i64::from(rule.weight.unwrap_or(0)) * i64::from(there);
+        soft += sign * i64::from(rule.weight.unwrap_or(0)) * i64::from(is_colocated);
     }
     let avoided = node.taints.iter().filter(|taint| {
         taint.effect == Effect::PreferNoSchedule && !placement.tolerations.iter().any(|t| t.tolerates(taint))
@@ -220,26 +229,26 @@ fn score(state: &State, node: &Node, task: &Task, now: Timestamp) -> Score {
 fn fill_scores(state: &State, node: &Node, task: &Task) -> Vec<u64> {
     let live_tasks = live_tasks(state, node.id);
     let total = live_tasks.iter().filter(|task| task.is_wanted()).count() as u64;
-    let same = tasks_in_domain(state, node, task.service, None) as u64;
+    let service_tasks = tasks_in_domain(state, node, task.service, None) as u64;
     let settings = &state.cluster().expect("a cluster").settings;
     match task.spec.placement.strategy.unwrap_or(settings.placement) {
-        PlacementStrategy::Spread => vec![same, total],
+        PlacementStrategy::Spread => vec![service_tasks, total],
         PlacementStrategy::BinPack => {
-            let share = |of: fn(&Resources) -> u64| {
+            let share = |amount_of: fn(&Resources) -> u64| {
                 let tasks = live_tasks.iter().map(AsRef::as_ref).chain([task]);
-                let used: u64 = tasks.map(|task| of(&task.spec.total_reservations())).sum();
-                let capacity = of(&node.description.capacity);
+                let used: u64 = tasks.map(|task| amount_of(&task.spec.total_reservations())).sum();
+                let capacity = amount_of(&node.description.capacity);
                 if capacity == 0 { 0 } else { (u128::from(used) * 1_000_000 / u128::from(capacity)) as u64 }
             };
             let full = share(|r| r.nano_cpus) + share(|r| r.memory_bytes);
-            vec![u64::MAX - full, u64::MAX - total, same]
+            vec![u64::MAX - full, u64::MAX - total, service_tasks]
         }
     }
 }
 
 /// The nodes whose reservations exceed their capacity, with the reserved amounts.
 pub(super) fn overcommitted(state: &State) -> BTreeMap<String, Resources> {
-    let mut over = BTreeMap::new();
+    let mut excess = BTreeMap::new();
     for node in state.nodes() {
         let live_tasks = live_tasks(state, node.id);
         let used = Resources {
@@ -248,8 +257,8 @@ pub(super) fn overcommitted(state: &State) -> BTreeMap<String, Resources> {
         };
         let capacity = node.description.capacity;
         if used.nano_cpus > capacity.nano_cpus || used.memory_bytes > capacity.memory_bytes {
-            over.insert(node.hostname.clone(), used);
+            excess.insert(node.hostname.clone(), used);
         }
     }
-    over
+    excess
 }

@@ -55,12 +55,12 @@ pub(super) struct NodeCapacity {
 }
 
 impl NodeCapacity {
-    /// Computes a node's current capacity, excluding the task `without`. `ports` comes from [`all_host_ports`].
+    /// Computes a node's current capacity, excluding the task `excluded_task`. `ports` comes from [`all_host_ports`].
     pub(super) fn new(
         state: &State,
         node: &Arc<Node>,
         now: Timestamp,
-        without: Option<TaskId>,
+        excluded_task: Option<TaskId>,
         ports: &BTreeMap<ServiceId, HostPorts>,
     ) -> Self {
         let mut this = Self::empty(node);
@@ -68,7 +68,7 @@ impl NodeCapacity {
             // Tasks of a lost node are replaced on other nodes, so they do not count.
             return this;
         }
-        for task in state.tasks_on(node.id).filter(|task| Some(task.id) != without) {
+        for task in state.tasks_on(node.id).filter(|task| Some(task.id) != excluded_task) {
             this.add(task, now, ports);
         }
         this
@@ -119,8 +119,8 @@ impl NodeCapacity {
             match self.generic_resources.get_mut(kind) {
                 Some(GenericResource::Count(left)) => *left = left.saturating_sub(*count),
                 Some(GenericResource::Named(names)) => {
-                    let held = claims.get(kind);
-                    names.retain(|name| held.is_none_or(|held| !held.contains(name)));
+                    let claimed = claims.get(kind);
+                    names.retain(|name| claimed.is_none_or(|claimed| !claimed.contains(name)));
                 }
                 None => {}
             }
@@ -141,8 +141,8 @@ impl NodeCapacity {
                     *left = left.saturating_add(*count).min(*all);
                 }
                 (Some(GenericResource::Named(names)), Some(GenericResource::Named(all))) => {
-                    let held = claims.get(kind).into_iter().flatten();
-                    names.extend(held.filter(|name| all.contains(*name)).cloned());
+                    let claimed = claims.get(kind).into_iter().flatten();
+                    names.extend(claimed.filter(|name| all.contains(*name)).cloned());
                 }
                 _ => {}
             }
@@ -187,9 +187,12 @@ impl NodeCapacity {
 
     /// The tasks left on this node after the pending replacements: the service's count, and the total count.
     pub(super) fn remaining_task_counts(&self, service: ServiceId) -> (u32, u32) {
-        let leaving = self.pending_replacements.get(&service).copied().unwrap_or(0);
-        let all: u32 = self.pending_replacements.values().sum();
-        (self.service_task_count(service).saturating_sub(leaving), self.task_count.saturating_sub(all))
+        let outgoing = self.pending_replacements.get(&service).copied().unwrap_or(0);
+        let total_outgoing: u32 = self.pending_replacements.values().sum();
+        (
+            self.service_task_count(service).saturating_sub(outgoing),
+            self.task_count.saturating_sub(total_outgoing),
+        )
     }
 
     /// Number of tasks of a service that are here and not being stopped.
@@ -206,13 +209,13 @@ impl NodeCapacity {
 
     /// The node's reserved CPU share plus its reserved memory share, in millionths, after adding a task with this spec.
     pub(super) fn reserved_share_with(&self, spec: &TaskSpec) -> u64 {
-        let (capacity, wanted) = (self.node.description.capacity, spec.total_reservations());
-        let share = |capacity: u64, free: u64, wanted: u64| {
-            let used = u128::from(capacity - free.min(capacity)) + u128::from(wanted);
+        let (capacity, requested) = (self.node.description.capacity, spec.total_reservations());
+        let share = |capacity: u64, free: u64, requested: u64| {
+            let used = u128::from(capacity - free.min(capacity)) + u128::from(requested);
             let share = (used * 1_000_000).checked_div(u128::from(capacity)).unwrap_or(0);
             u64::try_from(share.min(1_000_000)).unwrap_or(1_000_000)
         };
-        share(capacity.nano_cpus, self.free_resources.nano_cpus, wanted.nano_cpus)
-            + share(capacity.memory_bytes, self.free_resources.memory_bytes, wanted.memory_bytes)
+        share(capacity.nano_cpus, self.free_resources.nano_cpus, requested.nano_cpus)
+            + share(capacity.memory_bytes, self.free_resources.memory_bytes, requested.memory_bytes)
     }
 }

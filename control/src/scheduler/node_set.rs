@@ -61,12 +61,12 @@ pub(super) struct TopologyColumn {
 }
 
 impl NodeSet {
-    /// Builds the set from the current nodes, excluding the task `without`.
-    pub(crate) fn new(state: &State, now: Timestamp, without: Option<TaskId>) -> Self {
+    /// Builds the set from the current nodes, excluding the task `excluded_task`.
+    pub(crate) fn new(state: &State, now: Timestamp, excluded_task: Option<TaskId>) -> Self {
         let ports = all_host_ports(state);
         Self::from_capacities(
             state,
-            state.nodes().map(|node| NodeCapacity::new(state, node, now, without, &ports)).collect(),
+            state.nodes().map(|node| NodeCapacity::new(state, node, now, excluded_task, &ports)).collect(),
         )
     }
 
@@ -94,13 +94,13 @@ impl NodeSet {
         }
         let strategy =
             state.cluster().map_or(PlacementStrategy::default(), |cluster| cluster.settings.placement);
-        let moving = state.services().filter_map(|service| service.rebalance.as_ref());
-        let moving =
-            moving.flat_map(|rebalance| rebalance.moving.keys()).filter_map(|task| state.task(*task));
-        let (mut movers, mut left) = (BTreeSet::new(), BTreeSet::new());
-        for task in moving.filter(|task| task.is_live()) {
+        let moving_tasks = state.services().filter_map(|service| service.rebalance.as_ref());
+        let moving_tasks =
+            moving_tasks.flat_map(|rebalance| rebalance.moving.keys()).filter_map(|task| state.task(*task));
+        let (mut movers, mut vacating_nodes) = (BTreeSet::new(), BTreeSet::new());
+        for task in moving_tasks.filter(|task| task.is_live()) {
             movers.insert((task.service, task.slot));
-            left.extend(task.node.and_then(|node| index_by_node.get(&node).copied()));
+            vacating_nodes.extend(task.node.and_then(|node| index_by_node.get(&node).copied()));
         }
         Self {
             capacities,
@@ -109,7 +109,7 @@ impl NodeSet {
             topology_columns: Vec::new(),
             node_indexes: index_by_node,
             moving_slots: movers,
-            vacating_nodes: left,
+            vacating_nodes,
             anti_affine_services,
             candidate_groups: Vec::new(),
         }
@@ -129,8 +129,8 @@ impl NodeSet {
             None if home.is_some_and(|home| home.is_required) => return None,
             None => {
                 let moves = self.moving_slots.contains(&(task.service, task.slot));
-                let elsewhere = if moves { group.best_node(&self.vacating_nodes) } else { None };
-                elsewhere.or_else(|| group.best_node(&BTreeSet::new()))?
+                let other_node = if moves { group.best_node(&self.vacating_nodes) } else { None };
+                other_node.or_else(|| group.best_node(&BTreeSet::new()))?
             }
         };
         let capacity = &mut self.capacities[index as usize];
@@ -191,17 +191,17 @@ impl NodeSet {
     pub(crate) fn filter_failures(&mut self, state: &State, task: &Task) -> Option<FilterFailures> {
         self.refresh_group(state, task);
         let group = self.candidate_groups.last()?;
-        let mut refusals = FilterFailures::default();
+        let mut failures = FilterFailures::default();
         let requested =
             |capacity: &&NodeCapacity| task.slot.node().is_none_or(|node| node == capacity.node.id);
         let home = bound_nodes::for_task(state, task);
         for (index, capacity) in (0u32..).zip(&self.capacities).filter(|(_, capacity)| requested(capacity)) {
             let failure = volume_filter_failure(home.as_ref(), capacity)
                 .or_else(|| group.filter_failure(capacity, index))?;
-            refusals.add(failure, capacity, &group.spec);
+            failures.add(failure, capacity, &group.spec);
         }
-        refusals.fix_hint = home.filter(|home| home.is_required).map_or(String::new(), |home| home.fix_hint);
-        Some(refusals)
+        failures.fix_hint = home.filter(|home| home.is_required).map_or(String::new(), |home| home.fix_hint);
+        Some(failures)
     }
 
     /// Whether a node can take a task of a service that publishes these `ports` on the tasks' nodes.
@@ -235,8 +235,8 @@ impl NodeSet {
 
     /// Moves the group of a task to the end of the list, and updates it.
     fn refresh_group(&mut self, state: &State, task: &Task) {
-        let known = self.candidate_groups.iter().position(|group| group.matches_task(task));
-        let mut group = match known {
+        let cached_index = self.candidate_groups.iter().position(|group| group.matches_task(task));
+        let mut group = match cached_index {
             Some(position) => self.candidate_groups.remove(position),
             None => {
                 if self.candidate_groups.len() == GROUPS_MAX {
@@ -251,21 +251,21 @@ impl NodeSet {
 
     /// Groups the nodes by an attribute, and returns the column's number.
     pub(super) fn ensure_column(&mut self, key: &ConstraintKey) -> usize {
-        if let Some(known) = self.topology_columns.iter().position(|column| column.key == *key) {
-            return known;
+        if let Some(existing) = self.topology_columns.iter().position(|column| column.key == *key) {
+            return existing;
         }
-        let mut numbers = BTreeMap::new();
-        let mut of = Vec::with_capacity(self.capacities.len());
+        let mut domain_ids = BTreeMap::new();
+        let mut node_domains = Vec::with_capacity(self.capacities.len());
         for capacity in &self.capacities {
-            let next = u32::try_from(numbers.len()).unwrap_or(u32::MAX);
-            of.push(
-                *numbers.entry(matching::node_attribute(key, &capacity.node).into_owned()).or_insert(next),
+            let next = u32::try_from(domain_ids.len()).unwrap_or(u32::MAX);
+            node_domains.push(
+                *domain_ids.entry(matching::node_attribute(key, &capacity.node).into_owned()).or_insert(next),
             );
         }
         self.topology_columns.push(TopologyColumn {
             key: key.clone(),
-            domain_by_node: of,
-            domain_count: numbers.len(),
+            domain_by_node: node_domains,
+            domain_count: domain_ids.len(),
         });
         self.topology_columns.len() - 1
     }
@@ -282,17 +282,17 @@ impl NodeSet {
     /// The index and task count of each node that has tasks of a service. Tasks that are being stopped are not counted.
     pub(super) fn task_counts_of(&self, state: &State, service: ServiceId) -> Vec<(u32, u32)> {
         if state.task_map(service).len() > self.capacities.len() {
-            let counted = (0u32..)
+            let counts = (0u32..)
                 .zip(&self.capacities)
                 .map(|(index, capacity)| (index, capacity.service_task_count(service)));
-            return counted.filter(|(_, count)| *count > 0).collect();
+            return counts.filter(|(_, count)| *count > 0).collect();
         }
         let nodes: BTreeSet<NodeId> =
             state.tasks_of(service).filter(|task| task.is_live()).filter_map(|task| task.node).collect();
         let known_indexes = nodes.iter().filter_map(|node| self.node_indexes.get(node).copied());
-        let counted =
+        let counts =
             known_indexes.map(|index| (index, self.capacities[index as usize].service_task_count(service)));
-        counted.filter(|(_, count)| *count > 0).collect()
+        counts.filter(|(_, count)| *count > 0).collect()
     }
 }
 

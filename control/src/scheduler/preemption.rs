@@ -171,12 +171,13 @@ impl Preemption {
         node: &Arc<Node>,
         index: u32,
     ) -> Result<Vec<&'a Arc<Task>>, &'static str> {
-        let (holds, ports) = (self.holds.get(&index).cloned().unwrap_or_default(), ports_of(state, task));
+        let (reservations, ports) =
+            (self.holds.get(&index).cloned().unwrap_or_default(), ports_of(state, task));
         let fits = |capacity: &NodeCapacity| {
             let mut capacity = capacity.clone();
-            for held in &holds {
-                let claims = capacity.select_free_resources(&held.spec);
-                capacity.reserve(&held.spec, &ports_of(state, held), &claims);
+            for reservation in &reservations {
+                let claims = capacity.select_free_resources(&reservation.spec);
+                capacity.reserve(&reservation.spec, &ports_of(state, reservation), &claims);
             }
             filter::check_capacity(&capacity, &task.spec, 0, &ports).is_none()
         };
@@ -184,10 +185,10 @@ impl Preemption {
             capacity.reserve(&other.spec, &ports_of(state, other), &other.claims);
         };
         let present = state.tasks_on(node.id).filter(|other| other.is_live() && other.is_wanted());
-        let (mut victims, kept): (Vec<_>, Vec<_>) =
+        let (mut victims, protected): (Vec<_>, Vec<_>) =
             present.partition(|other| may_preempt(state, task, other));
         let mut capacity = NodeCapacity::empty(node);
-        kept.into_iter().for_each(|other| keep(&mut capacity, other));
+        protected.into_iter().for_each(|other| keep(&mut capacity, other));
         if !fits(&capacity) {
             return Err(if scheduling_of(state, task).preempts { NO_VICTIMS } else { DISABLED });
         }

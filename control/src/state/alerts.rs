@@ -20,8 +20,8 @@ impl AlertReceiver {
     /// The change that stores this record, unless the state already has it.
     pub fn into_change(self, state: &State) -> Option<Change> {
         let (name, version) = (self.name.clone(), self.version);
-        let differs = state.alert_receiver(&name).is_none_or(|stored| **stored != self);
-        differs.then(|| Change::SetAlertReceiver { name, version, receiver: Some(Box::new(self)) })
+        let has_changed = state.alert_receiver(&name).is_none_or(|stored| **stored != self);
+        has_changed.then(|| Change::SetAlertReceiver { name, version, receiver: Some(Box::new(self)) })
     }
 }
 

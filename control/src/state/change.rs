@@ -435,7 +435,7 @@ impl Report {
     /// Whether the report contains anything new about the task, and comes from the task's own node.
     pub fn is_change(&self, task: &Task) -> bool {
         let status = &task.status;
-        let differs = self.message != status.message
+        let has_changed = self.message != status.message
             || self.error != status.error
             || self.reason != status.reason
             || self.exit_code != status.exit_code
@@ -446,6 +446,6 @@ impl Report {
             || self.ready.is_some_and(|ready| ready == status.unready);
         task.node == Some(self.node)
             && !task.observed.is_terminal()
-            && (self.observed > task.observed || self.observed == task.observed && differs)
+            && (self.observed > task.observed || self.observed == task.observed && has_changed)
     }
 }

@@ -137,9 +137,9 @@ impl State {
         let mut dropped = BTreeSet::new();
         for content in self.contents() {
             let (current, version) = content.current_version();
-            let mut later = BTreeSet::from([version.payload]);
+            let mut newer_payloads = BTreeSet::from([version.payload]);
             for (number, version) in content.versions.iter().rev().filter(|(it, _)| **it != current) {
-                if !later.insert(version.payload) || !needed.contains(&version.payload) {
+                if !newer_payloads.insert(version.payload) || !needed.contains(&version.payload) {
                     unused.versions.push((content.id, *number));
                     dropped.insert(version.payload);
                 }
@@ -152,8 +152,8 @@ impl State {
         let mut remaining_bytes = UNREFERENCED_BYTES_MAX;
         for payload in unreferenced {
             let due = payload.added_at.after(UNREFERENCED_PAYLOAD_TTL);
-            let waits = due > now && !dropped.contains(&payload.id);
-            match remaining_bytes.checked_sub(payload.bytes.0.len()).filter(|_| waits) {
+            let is_deferred = due > now && !dropped.contains(&payload.id);
+            match remaining_bytes.checked_sub(payload.bytes.0.len()).filter(|_| is_deferred) {
                 Some(left) => {
                     remaining_bytes = left;
                     unused.next = Some(unused.next.map_or(due, |next| next.min(due)));

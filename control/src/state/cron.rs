@@ -85,7 +85,7 @@ impl CronJob {
     ) -> Vec<Change> {
         let service = run.service.and_then(|id| state.service(id)).filter(|it| it.expired_at.is_none());
         let expire = service.map(|it| Change::ExpireJob { service: it.id, spec_version: it.spec_version });
-        let ended = CronRun { state: result, message, finished_at: Some(now), ..run.clone() };
-        expire.into_iter().chain([self.record(Some(run.state), ended)]).collect()
+        let finished_run = CronRun { state: result, message, finished_at: Some(now), ..run.clone() };
+        expire.into_iter().chain([self.record(Some(run.state), finished_run)]).collect()
     }
 }

@@ -138,36 +138,41 @@ pub(crate) fn events_between(
     at: Timestamp,
 ) -> Vec<Event> {
     let reports_health = after.feature_level() >= level::HEALTH_EVENTS;
-    let mut found = EventCollector { index: applied.index, at, reports_health, events: Vec::new() };
-    found.collect_sync_events(before, after);
-    found.collect_schedule_events(before, after);
+    let mut collector = EventCollector { index: applied.index, at, reports_health, events: Vec::new() };
+    collector.collect_sync_events(before, after);
+    collector.collect_schedule_events(before, after);
     let mut seen = BTreeSet::new();
     for object in applied.events.iter().map(|event| event.object) {
         if !seen.insert(object) {
             continue;
         }
         match object {
-            Object::Cluster => found.collect_cluster_events(before, after),
-            Object::Node(id) => found.collect_node_events(
+            Object::Cluster => collector.collect_cluster_events(before, after),
+            Object::Node(id) => collector.collect_node_events(
                 id,
                 before.node(id).map(AsRef::as_ref),
                 after.node(id).map(AsRef::as_ref),
             ),
             Object::Service(id) => {
-                let of = |state: &State| state.service(id).cloned();
-                found.collect_service_events(id, of(before).as_deref(), of(after).as_deref());
+                let service_in = |state: &State| state.service(id).cloned();
+                collector.collect_service_events(
+                    id,
+                    service_in(before).as_deref(),
+                    service_in(after).as_deref(),
+                );
             }
             Object::Network(id) => match (before.network(id), after.network(id)) {
                 (None, Some(network)) => {
-                    found.add(Subject::Network(id), Action::Create, &network.name, vec![])
+                    collector.add(Subject::Network(id), Action::Create, &network.name, vec![])
                 }
                 (Some(network), None) => {
-                    found.add(Subject::Network(id), Action::Remove, &network.name, vec![])
+                    collector.add(Subject::Network(id), Action::Remove, &network.name, vec![])
                 }
                 (Some(old), Some(new)) if old.isolated != new.isolated => {
-                    let attribute = |when: &str, is| (format!("isolated.{when}"), format!("{is}"));
+                    let attribute =
+                        |suffix: &str, is_isolated| (format!("isolated.{suffix}"), format!("{is_isolated}"));
                     let attributes = vec![attribute("new", new.isolated), attribute("old", old.isolated)];
-                    found.add(Subject::Network(id), Action::Update, &new.name, attributes)
+                    collector.add(Subject::Network(id), Action::Update, &new.name, attributes)
                 }
                 _ => {}
             },
@@ -182,14 +187,14 @@ pub(crate) fn events_between(
                 };
                 if let Some(content) = new.or(old) {
                     let (subject, name) = (Subject::Content { id, kind: content.kind }, &content.name);
-                    found.add(subject, action, name, vec![]);
+                    collector.add(subject, action, name, vec![]);
                 }
             }
-            Object::Task(id) => found
+            Object::Task(id) => collector
                 .collect_task_events(before.task(id).map(AsRef::as_ref), after.task(id).map(AsRef::as_ref)),
         }
     }
-    found.events
+    collector.events
 }
 
 struct EventCollector {
@@ -236,9 +241,14 @@ impl EventCollector {
             (None, None) => return,
         };
         let mut changed = Attributes::new();
-        let word = |value: &dyn std::fmt::Debug| format!("{value:?}").to_lowercase();
-        push_if_changed(&mut changed, "state", word(&old.status), word(&new.status));
-        push_if_changed(&mut changed, "availability", word(&old.availability), word(&new.availability));
+        let to_lowercase = |value: &dyn std::fmt::Debug| format!("{value:?}").to_lowercase();
+        push_if_changed(&mut changed, "state", to_lowercase(&old.status), to_lowercase(&new.status));
+        push_if_changed(
+            &mut changed,
+            "availability",
+            to_lowercase(&old.availability),
+            to_lowercase(&new.availability),
+        );
         push_if_changed(&mut changed, "role", old.role.to_string(), new.role.to_string());
         push_if_changed(&mut changed, "addr", old.addr.clone(), new.addr.clone());
         push_if_changed(&mut changed, "name", old.hostname.clone(), new.hostname.clone());
@@ -261,10 +271,16 @@ impl EventCollector {
     fn collect_service_events(&mut self, id: ServiceId, before: Option<&Service>, after: Option<&Service>) {
         let subject = Subject::Service(id);
         let author = |service: &Service| Some(service.author.clone()).filter(|author| !author.is_empty());
-        let by = |service: &Service| author(service).map(|author| ("author".to_owned(), author));
+        let author_attribute =
+            |service: &Service| author(service).map(|author| ("author".to_owned(), author));
         let (old, new) = match (before, after) {
             (None, Some(new)) => {
-                return self.add(subject, Action::Create, &new.spec.name, by(new).into_iter().collect());
+                return self.add(
+                    subject,
+                    Action::Create,
+                    &new.spec.name,
+                    author_attribute(new).into_iter().collect(),
+                );
             }
             (Some(old), None) => return self.add(subject, Action::Remove, &old.spec.name, Vec::new()),
             (Some(old), Some(new)) => (old, new),
@@ -292,7 +308,7 @@ impl EventCollector {
         push_if_changed(&mut changed, "canary", canary(old), canary(new));
         push_if_changed(&mut changed, "revision", old.revision.to_string(), new.revision.to_string());
         if new.revision != old.revision {
-            changed.extend(by(new));
+            changed.extend(author_attribute(new));
         }
         self.add(subject, Action::Update, &new.spec.name, changed);
     }
@@ -301,7 +317,7 @@ impl EventCollector {
         let Some(task) = after.or(before) else { return };
         let subject = Subject::Task { task: task.id, service: task.service, node: task.node };
         let name = task.name();
-        let was = before.map_or(Observed::New, |task| task.observed);
+        let previous = before.map_or(Observed::New, |task| task.observed);
         let Some(after) = after else {
             let action = if task.status.running_at.is_some() { Action::Destroy } else { Action::Remove };
             return self.add(subject, action, &name, Vec::new());
@@ -310,19 +326,19 @@ impl EventCollector {
         let mut emit = |action, attributes| self.add(subject, action, &name, attributes);
         let pair = |name: &str, value: String| (name.to_owned(), value);
         let image = after.spec.containers.first().map(|container| container.image.clone());
-        let image = |mut more: Attributes| {
-            more.extend(image.clone().map(|image| pair("image", image)));
-            more
+        let image = |mut extra: Attributes| {
+            extra.extend(image.clone().map(|image| pair("image", image)));
+            extra
         };
         if before.is_none_or(|task| task.node.is_none()) && after.node.is_some() {
             emit(Action::Assign, Vec::new());
         }
-        let reached = |observed: Observed| was < observed && after.observed >= observed;
-        let ended = after.observed.is_terminal() && !was.is_terminal();
-        let began = after.status.running_at.is_some()
+        let reached = |observed: Observed| previous < observed && after.observed >= observed;
+        let just_exited = after.observed.is_terminal() && !previous.is_terminal();
+        let has_started = after.status.running_at.is_some()
             || after.status.exit_code.is_some()
-            || was == Observed::Starting;
-        if reached(Observed::Ready) && (!after.observed.is_terminal() || began) {
+            || previous == Observed::Starting;
+        if reached(Observed::Ready) && (!after.observed.is_terminal() || has_started) {
             emit(Action::Create, image(Vec::new()));
         }
         if reached(Observed::Running)
@@ -346,37 +362,37 @@ impl EventCollector {
                 emit(Action::Restart, vec![pair("container", spec.name.clone()), error]);
             }
         }
-        let wanted = before.is_none_or(Task::is_wanted);
-        if wanted && !after.is_wanted() && !was.is_terminal() {
-            let why = after.history.iter().rev().find(|step| {
+        let was_wanted = before.is_none_or(Task::is_wanted);
+        if was_wanted && !after.is_wanted() && !previous.is_terminal() {
+            let reason = after.history.iter().rev().find(|step| {
                 matches!(step.to, crate::model::Step::Desired(Desired::Shutdown | Desired::Remove))
             });
-            let why =
-                why.filter(|step| !step.why.is_empty()).map(|step| pair("reason", step.why.to_string()));
-            emit(Action::Shutdown, why.into_iter().collect());
+            let reason =
+                reason.filter(|step| !step.why.is_empty()).map(|step| pair("reason", step.why.to_string()));
+            emit(Action::Shutdown, reason.into_iter().collect());
         }
-        if !ended {
+        if !just_exited {
             return;
         }
-        let mut how = Attributes::new();
-        how.extend(after.status.exit_code.map(|code| pair("exitCode", code.to_string())));
+        let mut exit_attributes = Attributes::new();
+        exit_attributes.extend(after.status.exit_code.map(|code| pair("exitCode", code.to_string())));
         let error = Some(&after.status.error).filter(|error| !error.is_empty());
         let message = Some(&after.status.message).filter(|_| after.observed == Observed::Orphaned);
-        how.extend(error.or(message).map(|error| pair("error", truncate_error(error))));
+        exit_attributes.extend(error.or(message).map(|error| pair("error", truncate_error(error))));
         match after.observed {
-            Observed::Orphaned => emit(Action::Orphan, how),
-            _ if began => emit(Action::Die, image(how)),
+            Observed::Orphaned => emit(Action::Orphan, exit_attributes),
+            _ if has_started => emit(Action::Die, image(exit_attributes)),
             Observed::Shutdown => {}
-            _ => emit(Action::Reject, image(how)),
+            _ => emit(Action::Reject, image(exit_attributes)),
         }
     }
 }
 
 /// Adds the old and the new value of an attribute, if they differ.
-fn push_if_changed(changed: &mut Attributes, what: &str, old: String, new: String) {
+fn push_if_changed(changed: &mut Attributes, field: &str, old: String, new: String) {
     if old != new {
-        changed.push((format!("{what}.new"), new));
-        changed.push((format!("{what}.old"), old));
+        changed.push((format!("{field}.new"), new));
+        changed.push((format!("{field}.old"), old));
     }
 }
 

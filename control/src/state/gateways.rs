@@ -24,8 +24,8 @@ impl State {
 
     /// The networks on which a node's gateway has an address.
     pub fn gateway_networks(&self, node: NodeId) -> impl Iterator<Item = NetworkId> {
-        let all = (node, NetworkId(u64::MIN))..=(node, NetworkId(u64::MAX));
-        self.gateways.range(all).map(|((_, network), _)| *network)
+        let range = (node, NetworkId(u64::MIN))..=(node, NetworkId(u64::MAX));
+        self.gateways.range(range).map(|((_, network), _)| *network)
     }
 
     /// The address of a node's gateway on a network.
@@ -70,8 +70,8 @@ impl State {
 
     /// Releases the addresses that `should_remove` selects.
     pub(super) fn remove_gateways(&mut self, should_remove: impl Fn(NodeId, NetworkId) -> bool) {
-        let over: Vec<_> =
+        let removed: Vec<_> =
             self.gateway_addresses().filter(|(node, network, _)| should_remove(*node, *network)).collect();
-        over.into_iter().for_each(|(node, network, _)| self.remove_gateway(node, network));
+        removed.into_iter().for_each(|(node, network, _)| self.remove_gateway(node, network));
     }
 }

@@ -38,8 +38,8 @@ impl State {
     pub(super) fn unindex_service(&mut self, service: &Service) {
         self.service_names.remove(&service.spec.name);
         for reference in service.spec.http_references() {
-            if let Some(others @ 1..) = self.http_references.remove(&reference).map(|count| count - 1) {
-                self.http_references.insert(reference, others);
+            if let Some(remaining @ 1..) = self.http_references.remove(&reference).map(|count| count - 1) {
+                self.http_references.insert(reference, remaining);
             }
         }
         for (network, vip) in service.endpoint.all_vips() {

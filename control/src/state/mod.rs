@@ -155,8 +155,8 @@ pub enum EventKind {
 #[error("the proposal is stale: {0}")]
 pub struct StaleProposal(pub String);
 
-pub(crate) fn stale_error<T>(why: impl Into<String>) -> Result<T, StaleProposal> {
-    Err(StaleProposal(why.into()))
+pub(crate) fn stale_error<T>(reason: impl Into<String>) -> Result<T, StaleProposal> {
+    Err(StaleProposal(reason.into()))
 }
 
 impl State {
@@ -304,8 +304,8 @@ impl State {
 
     /// The addresses on a network that are in use, sorted, with their holders.
     pub(crate) fn address_owners(&self, network: NetworkId) -> impl Iterator<Item = (Ipv4Addr, Owner)> {
-        let all = (network, Ipv4Addr::UNSPECIFIED)..=(network, Ipv4Addr::BROADCAST);
-        self.addresses.range(all).map(|((_, address), owner)| (*address, *owner))
+        let range = (network, Ipv4Addr::UNSPECIFIED)..=(network, Ipv4Addr::BROADCAST);
+        self.addresses.range(range).map(|((_, address), owner)| (*address, *owner))
     }
 
     /// Whether the two states are known to have the same nodes. It only compares pointers, so false negatives are
@@ -321,7 +321,7 @@ impl State {
             (Some(one), Some(other)) => Arc::ptr_eq(one, other),
             (one, other) => one.is_none() && other.is_none(),
         };
-        let same = same_cluster
+        let is_same = same_cluster
             && self.nodes.ptr_eq(&other.nodes)
             && self.services.ptr_eq(&other.services)
             && self.networks.ptr_eq(&other.networks)
@@ -332,7 +332,7 @@ impl State {
             && self.cron_jobs.ptr_eq(&other.cron_jobs)
             && self.backup_policies.ptr_eq(&other.backup_policies)
             && self.cluster_volumes.ptr_eq(&other.cluster_volumes);
-        !same
+        !is_same
     }
 
     /// Number of managers that are Raft members, or are about to be added.

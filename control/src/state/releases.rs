@@ -8,8 +8,8 @@ use std::sync::Arc;
 impl State {
     /// The last releases of an owner, oldest first.
     pub fn releases_of(&self, owner: &str) -> Vec<&Arc<Release>> {
-        let all = (owner.to_owned(), u64::MIN)..=(owner.to_owned(), u64::MAX);
-        self.releases.range(all).map(|(_, release)| release).collect()
+        let range = (owner.to_owned(), u64::MIN)..=(owner.to_owned(), u64::MAX);
+        self.releases.range(range).map(|(_, release)| release).collect()
     }
 
     /// Adds a release, and drops the owner's oldest release if the owner has too many.
@@ -26,8 +26,8 @@ impl State {
     pub(super) fn truncate_releases(&mut self, owner: &str, count: usize) {
         let releases = self.releases_of(owner);
         let surplus: Vec<u64> = releases.iter().rev().skip(count).map(|release| release.number).collect();
-        let good = self.sync_of(owner).filter(|_| count > 0).map(|(_, stack)| stack.good_release);
-        for number in surplus.into_iter().filter(|number| Some(*number) != good) {
+        let good_release = self.sync_of(owner).filter(|_| count > 0).map(|(_, stack)| stack.good_release);
+        for number in surplus.into_iter().filter(|number| Some(*number) != good_release) {
             self.releases.remove(&(owner.to_owned(), number));
         }
     }
@@ -35,9 +35,10 @@ impl State {
 
 /// Deduplicates the task specs that two releases have in common, to save memory.
 fn share_specs(release: &mut Release, last: &Release) {
-    let former: BTreeMap<&str, _> = last.set.services.iter().map(|it| (it.spec.name.as_str(), it)).collect();
+    let previous: BTreeMap<&str, _> =
+        last.set.services.iter().map(|it| (it.spec.name.as_str(), it)).collect();
     for service in &mut release.set.services {
-        let before = former.get(service.spec.name.as_str());
+        let before = previous.get(service.spec.name.as_str());
         if let Some(before) = before.filter(|before| before.spec.task == service.spec.task) {
             service.spec.task = before.spec.task.clone();
         }

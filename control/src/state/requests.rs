@@ -76,8 +76,8 @@ impl<A: Clone> RequestCache<A> {
         }
         self.responses.insert(request, response);
         self.arrival_order.push_back((request, at));
-        while let Some((oldest, then)) = self.arrival_order.front().copied()
-            && (self.arrival_order.len() > RETAINED_REQUESTS_MAX || then.after(REQUEST_RETENTION) < at)
+        while let Some((oldest, recorded_at)) = self.arrival_order.front().copied()
+            && (self.arrival_order.len() > RETAINED_REQUESTS_MAX || recorded_at.after(REQUEST_RETENTION) < at)
         {
             self.arrival_order.pop_front();
             self.responses.remove(&oldest);
@@ -94,9 +94,9 @@ impl<A: Clone> RequestCache<A> {
 }
 
 impl<A: Clone> FromIterator<(RequestId, Timestamp, A)> for RequestCache<A> {
-    fn from_iter<I: IntoIterator<Item = (RequestId, Timestamp, A)>>(noted: I) -> Self {
+    fn from_iter<I: IntoIterator<Item = (RequestId, Timestamp, A)>>(entries: I) -> Self {
         let mut requests = Self::default();
-        for (request, at, response) in noted {
+        for (request, at, response) in entries {
             requests.record(request, at, response);
         }
         requests

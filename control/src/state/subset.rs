@@ -24,10 +24,11 @@ pub(crate) enum Replacement {
 }
 
 impl State {
-    /// The cluster, its nodes, and the objects with a name that `keeps` accepts. Namespaces, certificates, events,
+    /// The cluster, its nodes, and the objects with a name that `should_keep` accepts. Namespaces, certificates, events,
     /// accounts and audit records are left out, because their visibility follows other rules.
-    pub(crate) fn named_objects(&self, keeps: &dyn Fn(&str) -> bool) -> Snapshot {
-        let (contents, hidden): (Vec<_>, Vec<_>) = self.contents().cloned().partition(|it| keeps(&it.name));
+    pub(crate) fn named_objects(&self, should_keep: &dyn Fn(&str) -> bool) -> Snapshot {
+        let (contents, hidden): (Vec<_>, Vec<_>) =
+            self.contents().cloned().partition(|it| should_keep(&it.name));
         let mut hidden: BTreeSet<PayloadId> =
             hidden.iter().flat_map(|it| it.versions.values()).map(|version| version.payload).collect();
         // Objects with the same data share a payload, also across namespaces.
@@ -35,23 +36,24 @@ impl State {
             hidden.remove(&version.payload);
         }
         let manifests = self.manifests().filter(|it| match (it.namespace.as_str(), it.kind.as_str()) {
-            ("", "Namespace") => keeps(&crate::model::qualify(&it.name, &it.kind)),
+            ("", "Namespace") => should_keep(&crate::model::qualify(&it.name, &it.kind)),
             ("", "StorageClass" | "IngressClass" | "PriorityClass") => true,
-            ("", _) => keeps(""),
-            (namespace, kind) => keeps(&crate::model::qualify(namespace, kind)),
+            ("", _) => should_keep(""),
+            (namespace, kind) => should_keep(&crate::model::qualify(namespace, kind)),
         });
         let manifests = Vec::from_iter(manifests.cloned());
         for payload in manifests.iter().flat_map(|it| it.values.values()) {
             hidden.remove(payload);
         }
         let services = self.tasks_by_service.values();
-        let tasks = services.filter(|tasks| tasks.values().next().is_some_and(|it| keeps(&it.service_name)));
+        let tasks =
+            services.filter(|tasks| tasks.values().next().is_some_and(|it| should_keep(&it.service_name)));
         let report = |report: &Arc<VolumeReport>| {
-            let copies = report.copies.iter().filter(|it| keeps(&it.name)).cloned().collect();
+            let copies = report.copies.iter().filter(|it| should_keep(&it.name)).cloned().collect();
             Arc::new(VolumeReport { node: report.node, copies })
         };
         let names =
-            |names: &BTreeSet<String>| Arc::new(names.iter().filter(|it| keeps(it)).cloned().collect());
+            |names: &BTreeSet<String>| Arc::new(names.iter().filter(|it| should_keep(it)).cloned().collect());
         // There is no `..`, so that a new table needs a decision here.
         Snapshot {
             index: self.index,
@@ -60,31 +62,31 @@ impl State {
             next_raft: self.next_raft,
             cluster: self.cluster.clone(),
             nodes: self.nodes().cloned().collect(),
-            networks: self.networks().filter(|it| keeps(&it.name)).cloned().collect(),
+            networks: self.networks().filter(|it| should_keep(&it.name)).cloned().collect(),
             payloads: self.payloads().filter(|it| !hidden.contains(&it.id)).cloned().collect(),
             contents,
             manifests,
             certificates: Vec::new(),
-            releases: self.releases().filter(|it| keeps(&it.set.owner)).cloned().collect(),
-            cluster_volumes: self.cluster_volumes().filter(|it| keeps(&it.name)).cloned().collect(),
+            releases: self.releases().filter(|it| should_keep(&it.set.owner)).cloned().collect(),
+            cluster_volumes: self.cluster_volumes().filter(|it| should_keep(&it.name)).cloned().collect(),
             volume_reports: self.volume_reports().map(report).collect(),
-            cron_jobs: self.cron_jobs().filter(|it| keeps(&it.name)).cloned().collect(),
-            backup_policies: self.backup_policies().filter(|it| keeps(&it.volume)).cloned().collect(),
-            syncs: self.syncs().filter(|it| keeps(&it.name)).cloned().collect(),
+            cron_jobs: self.cron_jobs().filter(|it| should_keep(&it.name)).cloned().collect(),
+            backup_policies: self.backup_policies().filter(|it| should_keep(&it.volume)).cloned().collect(),
+            syncs: self.syncs().filter(|it| should_keep(&it.name)).cloned().collect(),
             alert_receivers: self
                 .alert_receivers()
-                .filter(|_| keeps(""))
+                .filter(|_| should_keep(""))
                 .map(|it| Arc::new(it.redacted()))
                 .collect(),
             alert_silences: self
                 .alert_silences()
-                .filter(|it| keeps(&crate::model::qualify(it.scope(), &it.id)))
+                .filter(|it| should_keep(&crate::model::qualify(it.scope(), &it.id)))
                 .cloned()
                 .collect(),
             namespaces: Vec::new(),
             accounts: Vec::new(),
             audit_records: Vec::new(),
-            services: self.services().filter(|it| keeps(&it.spec.name)).cloned().collect(),
+            services: self.services().filter(|it| should_keep(&it.spec.name)).cloned().collect(),
             tasks: tasks.flat_map(|tasks| tasks.values().cloned()).collect(),
             removed_nodes: self.removed_nodes.iter().map(|(id, at)| (*id, *at)).collect(),
             volumes: self.volumes().map(|(node, all)| (node, names(all))).collect(),
@@ -100,10 +102,10 @@ impl State {
         Self { requests: self.requests.clone(), ..Self::restore(objects) }
     }
 
-    /// Adds the certificates that `whole` has for these hosts.
-    pub(crate) fn copy_certificates(&mut self, whole: &Self, hosts: Vec<String>) {
+    /// Adds the certificates that `source` has for these hosts.
+    pub(crate) fn copy_certificates(&mut self, source: &Self, hosts: Vec<String>) {
         self.certificates.extend(hosts.into_iter().filter_map(|host| {
-            let certificate = whole.certificate(&host)?.clone();
+            let certificate = source.certificate(&host)?.clone();
             Some((host, certificate))
         }));
     }

@@ -31,7 +31,7 @@ impl GitSync {
     /// The change that stores this record, unless the state already has it.
     pub(crate) fn into_change(self, state: &State) -> Option<Change> {
         let (name, version) = (self.name.clone(), self.version);
-        let differs = state.sync(&name).is_none_or(|stored| **stored != self);
-        differs.then(|| Change::SetSync { name, version, sync: Some(Box::new(self)) })
+        let has_changed = state.sync(&name).is_none_or(|stored| **stored != self);
+        has_changed.then(|| Change::SetSync { name, version, sync: Some(Box::new(self)) })
     }
 }

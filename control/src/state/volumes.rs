@@ -42,12 +42,12 @@ impl State {
         let reported = self.reported_copies(node);
         let is_unreported = move |name: &&String| {
             let from = reported.partition_point(|copy| copy.name < **name);
-            let mut same = reported[from..].iter().take_while(|copy| copy.name == **name);
-            !same.any(|copy| copy.location == CopyLocation::Active)
+            let mut matching = reported[from..].iter().take_while(|copy| copy.name == **name);
+            !matching.any(|copy| copy.location == CopyLocation::Active)
         };
         let names = self.volumes_on(node).into_iter().flatten().filter(is_unreported);
-        let named = names.map(|name| VolumeCopy { name: name.clone(), ..VolumeCopy::default() });
-        reported.iter().cloned().chain(named)
+        let default_copies = names.map(|name| VolumeCopy { name: name.clone(), ..VolumeCopy::default() });
+        reported.iter().cloned().chain(default_copies)
     }
 
     /// All volumes as a persistent map, which can be compared cheaply with that of another state.

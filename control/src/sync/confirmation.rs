@@ -81,8 +81,8 @@ fn describe_lost_value(
     removed_stacks(state, sync, commit).into_iter().find_map(|old| {
         let declared = &state.release(old, sync.stacks.get(old)?.release)?.set.contents;
         let updated = owned.get(old)?.contents.iter().find(|content| {
-            let mut same = declared.iter().filter(|it| (it.kind, &it.name) == (content.kind, &content.name));
-            same.any(|it| !state.has_same_data(it.payload, content.current_version().1.payload))
+            let mut matching = declared.iter().filter(|it| (it.kind, &it.name) == (content.kind, &content.name));
+            matching.any(|it| !state.has_same_data(it.payload, content.current_version().1.payload))
         })?;
         Some(format!(
             "replaces stack {old} with the one in {}, which loses the value that was set by hand for {} {}; to keep it, set `name: {}` in its Compose file",
@@ -106,16 +106,16 @@ fn describe_move(owned: &BTreeMap<String, OwnedObjects>, sync: &GitSync, commit:
         .filter(|(set, it)| !exists(set, &it.name));
     added.find_map(|(set, new)| {
         let suffix = new.name.strip_prefix(&set.owner)?;
-        let mut others = sync.stacks.keys().filter(|it| **it != set.owner);
-        others.find_map(|stack| {
+        let mut other_stacks = sync.stacks.keys().filter(|it| **it != set.owner);
+        other_stacks.find_map(|stack| {
             let name = format!("{stack}{suffix}");
             let is_dropped = match commit.stacks.iter().find(|it| it.name_in(sync) == stack) {
                 Some(source) => source.set.as_ref()?.services.iter().all(|it| it.spec.name != name),
                 None => true,
             };
             let old = owned.get(stack)?.services.iter().find(|it| is_dropped && it.spec.name == name)?;
-            let (had, gets) = (volumes(&old.spec), volumes(new));
-            let lost = had.difference(&gets).next().filter(|_| !gets.is_subset(&had))?;
+            let (old_volumes, new_volumes) = (volumes(&old.spec), volumes(new));
+            let lost = old_volumes.difference(&new_volumes).next().filter(|_| !new_volumes.is_subset(&old_volumes))?;
             Some(format!(
                 "replaces service {name} with {}, which starts with empty volumes; to keep the data, give its volume `name: {}`",
                 new.name,
@@ -146,7 +146,7 @@ fn describe_removals(
     commit: &Commit,
 ) -> Option<String> {
     let objects_of = |stack: &str| owned.get(stack).map(existing).unwrap_or_default();
-    let mut all: Objects = sync.stacks.keys().flat_map(|stack| objects_of(stack)).collect();
+    let mut all_objects: Objects = sync.stacks.keys().flat_map(|stack| objects_of(stack)).collect();
     let mut removed: Objects = removed_stacks(state, sync, commit).into_iter().flat_map(objects_of).collect();
     for source in
         commit.stacks.iter().filter(|it| conflicting_claim(state, sync, &it.name, &it.path).is_none())
@@ -157,30 +157,32 @@ fn describe_removals(
         {
             removed.extend(&objects - &declared(set));
         }
-        all.extend(objects);
+        all_objects.extend(objects);
     }
-    (removed.len() > UNCONFIRMED_MAX && removed.len() * 2 > all.len()).then(|| {
+    (removed.len() > UNCONFIRMED_MAX && removed.len() * 2 > all_objects.len()).then(|| {
         let names: Vec<_> = removed.iter().map(|(kind, name)| format!("{kind} {name}")).collect();
-        format!("removes {} of {} objects: {}", removed.len(), all.len(), names.join(", "))
+        format!("removes {} of {} objects: {}", removed.len(), all_objects.len(), names.join(", "))
     })
 }
 
 /// The objects that can be pruned. Cron jobs count as services, as in Compose files.
 fn existing(owned: &OwnedObjects) -> Objects<'_> {
-    let all = (owned.services.iter().map(|it| ("service", &it.spec.name, &it.declaration)))
+    let objects = (owned.services.iter().map(|it| ("service", &it.spec.name, &it.declaration)))
         .chain(owned.cron_jobs.iter().map(|it| ("service", &it.name, &it.declaration)))
         .chain(owned.networks.iter().map(|it| ("network", &it.name, &it.declaration)))
         .chain(owned.contents.iter().map(|it| (it.kind.word(), &it.name, &it.declaration)))
         .chain(owned.backups.iter().map(|it| ("backup policy", &it.volume, &it.declaration)));
-    all.filter(|(.., declaration)| declaration.is_some())
+    objects
+        .filter(|(.., declaration)| declaration.is_some())
         .map(|(kind, name, _)| (kind, name.as_str()))
         .collect()
 }
 
 fn declared(set: &DeclaredSet) -> Objects<'_> {
-    let all = (set.services.iter().map(|it| &it.spec.name).chain(&set.keep).map(|name| ("service", name)))
-        .chain(set.networks.iter().map(|it| ("network", &it.name)))
-        .chain(set.contents.iter().map(|it| (it.kind.word(), &it.name)))
-        .chain(set.backups.keys().map(|volume| ("backup policy", volume)));
-    all.map(|(kind, name)| (kind, name.as_str())).collect()
+    let objects =
+        (set.services.iter().map(|it| &it.spec.name).chain(&set.keep).map(|name| ("service", name)))
+            .chain(set.networks.iter().map(|it| ("network", &it.name)))
+            .chain(set.contents.iter().map(|it| (it.kind.word(), &it.name)))
+            .chain(set.backups.keys().map(|volume| ("backup policy", volume)));
+    objects.map(|(kind, name)| (kind, name.as_str())).collect()
 }

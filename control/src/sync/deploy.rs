@@ -47,10 +47,10 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
     for name in pruning::missing_stacks(stored, commit) {
         let awaited = sync.stacks.get(name).and_then(|it| sync.awaited_replacement(it)).cloned();
         if let Some(path) = awaited.filter(|_| !pruning::is_in_the_way(state, &sync, name, commit, now)) {
-            let why = format!(
+            let reason = format!(
                 "it is removed once the new stack in {path} runs; `rswarm stack rm {name}` removes it now"
             );
-            blocked.push((name, Blocker::Unavailable(why)));
+            blocked.push((name, Blocker::Unavailable(reason)));
         } else if let Some(changes) = pruning::remove_stack(state, stored, &mut sync, name, now) {
             return proposal(state, sync, changes);
         }
@@ -65,8 +65,8 @@ pub fn deploy(state: &State, name: &str, commit: &Commit, now: Timestamp) -> Vec
             (None, Some(set)) => match deploy_stack(state, stored, stack, commit, set, now) {
                 Ok(changes) if changes.is_empty() => {}
                 Ok(changes) => return proposal(state, sync, changes),
-                Err(Rejection::NotFound(why) | Rejection::Conflict(why)) => {
-                    blocked.push((name, Blocker::Unavailable(why)))
+                Err(Rejection::NotFound(reason) | Rejection::Conflict(reason)) => {
+                    blocked.push((name, Blocker::Unavailable(reason)))
                 }
                 // What it lacks may be about to become free.
                 Err(error @ (Rejection::FailedPrecondition(_) | Rejection::AlreadyExists(_)))

@@ -157,23 +157,25 @@ impl Evaluation<'_> {
         self.finish(SyncState::Synced, String::new());
     }
 
-    fn roll_back(&mut self, why: &str) -> Option<Vec<Change>> {
-        let good = self.stack.good_release;
-        if good == 0 {
-            self.fail(&format!("{why}; there is no good release to return to"));
+    fn roll_back(&mut self, reason: &str) -> Option<Vec<Change>> {
+        let good_release = self.stack.good_release;
+        if good_release == 0 {
+            self.fail(&format!("{reason}; there is no good release to return to"));
             return None;
         }
-        let action = SyncAction::Restore { stack: self.name.to_owned(), release: good };
+        let action = SyncAction::Restore { stack: self.name.to_owned(), release: good_release };
         let request = Request::ChangeSync { name: self.sync.name.clone(), action };
         let changes = admit(self.state, self.sync, &request, self.now)
-            .inspect_err(|error| self.fail(&format!("{why}; cannot roll back to release {good}: {error}")))
+            .inspect_err(|error| {
+                self.fail(&format!("{reason}; cannot roll back to release {good_release}: {error}"))
+            })
             .ok()?;
         let commit = self.stack.good_commit.clone();
         self.fail(&format!(
-            "{why}; rolled back to release {good} ({}), which does not undo database migrations",
+            "{reason}; rolled back to release {good_release} ({}), which does not undo database migrations",
             short_commit(&commit)
         ));
-        (self.stack.release, self.stack.applied_commit) = (good, commit);
+        (self.stack.release, self.stack.applied_commit) = (good_release, commit);
         Some(changes)
     }
 

@@ -73,8 +73,8 @@ impl StackSource {
 
     /// The stack's name. Unreadable files stand for the stack that was in their directory.
     fn name_in<'a>(&'a self, sync: &'a GitSync) -> &'a str {
-        let former = sync.stacks.iter().find(|(_, stack)| self.name.is_empty() && stack.path == self.path);
-        former.map_or(&self.name, |(name, _)| name)
+        let existing = sync.stacks.iter().find(|(_, stack)| self.name.is_empty() && stack.path == self.path);
+        existing.map_or(&self.name, |(name, _)| name)
     }
 }
 

@@ -26,12 +26,12 @@ pub fn pause_notice(state: &State, stack: &str) -> Option<String> {
 pub(crate) fn describe_drift(sync: &GitSync, stack: &SyncedStack, now: Timestamp) -> Option<String> {
     let seconds = sync.revert_at(stack)?.since(now).as_secs();
     let delay = Duration::from_secs(if seconds > 120 { seconds.next_multiple_of(60) } else { seconds });
-    let outlook = match () {
+    let next_step = match () {
         () if !stack.drift_error.is_empty() => format!("cannot revert that: {}", stack.drift_error),
         () if sync.paused => "reverts that after it is resumed".into(),
         () if stack.deadline.is_some() => "reverts that only if its current deployment succeeds".into(),
         () => format!("reverts that in {}", format_seconds(delay)),
     };
     let objects = Vec::from_iter(stack.drift.iter().map(String::as_str)).join(", ");
-    Some(format!("{objects} drifted from git, and sync {} {outlook}", sync.name))
+    Some(format!("{objects} drifted from git, and sync {} {next_step}", sync.name))
 }

@@ -45,10 +45,10 @@ pub(super) fn remove_stack(
     match removal {
         Ok(changes) => sync.stacks.remove(name).map(|_| changes),
         Err(error) => {
-            let (stack, why) =
+            let (stack, reason) =
                 (sync.stacks.get_mut(name)?, sanitize(&format!("cannot remove the stack: {error}")));
             stack.replaced_by.clear();
-            stack.set_state(&sync.commit, SyncState::Waiting, why, now);
+            stack.set_state(&sync.commit, SyncState::Waiting, reason, now);
             None
         }
     }
@@ -77,15 +77,16 @@ pub(super) fn is_in_the_way(
     now: Timestamp,
 ) -> bool {
     let removal = admit(state, sync, &Request::RemoveSet { owner: name.to_owned() }, now);
-    let Some(without) = removal.ok().and_then(|it| state_after(state, &it, now)) else { return false };
+    let Some(after_removal) = removal.ok().and_then(|it| state_after(state, &it, now)) else { return false };
     let is_replacement = |it: &&StackSource| {
         let is_listed = sync.stacks.get(name).is_some_and(|old| old.replaced_by.contains(&it.path));
         is_listed && it.blocker.is_none() && needs_stack(sync, &it.name, &commit.id)
     };
     let old = objects_by_owner(state).remove(name).unwrap_or_default().services;
     commit.stacks.iter().filter(is_replacement).filter_map(|it| it.set.as_ref()).any(|set| {
-        let fits = |state| admit(state, sync, &Request::ApplySet(set.clone()), now).is_ok();
-        fits(&without) && (!fits(state) || old.iter().any(|it| competes(&it.spec, &set.services)))
+        let is_admitted = |state| admit(state, sync, &Request::ApplySet(set.clone()), now).is_ok();
+        is_admitted(&after_removal)
+            && (!is_admitted(state) || old.iter().any(|it| competes(&it.spec, &set.services)))
     })
 }
 
@@ -107,10 +108,11 @@ pub(super) fn admit_set(
         Change::RemoveService { service, .. } => Some(&state.service(*service)?.spec),
         _ => None,
     }));
-    let others = || commit.stacks.iter().filter_map(|it| it.set.as_ref()).filter(|it| it.owner != set.owner);
+    let other_sets =
+        || commit.stacks.iter().filter_map(|it| it.set.as_ref()).filter(|it| it.owner != set.owner);
     let is_new = |it: &&DeclaredService| state.service_by_name(&it.spec.name).is_none();
-    let new = || set.services.iter().filter(is_new).chain(others().flat_map(|it| &it.services));
-    let needed = |what: String| Err(Rejection::FailedPrecondition(what));
+    let new = || set.services.iter().filter(is_new).chain(other_sets().flat_map(|it| &it.services));
+    let needed = |message: String| Err(Rejection::FailedPrecondition(message));
     let deferred =
         match removed.iter().find(|it| !set.cron_jobs.contains_key(&it.name) && competes(it, new())) {
             Some(old) => {
@@ -121,11 +123,11 @@ pub(super) fn admit_set(
     let deferred = deferred.and_then(|changes| {
         let states = (!removed.is_empty())
             .then(|| state_after(state, &pruning, now).zip(state_after(state, &changes, now)));
-        let Some((pruned, kept)) = states.flatten() else { return Ok(changes) };
-        let mut waiting = others().filter(|it| needs_stack(sync, &it.owner, &commit.id));
-        let fits =
+        let Some((pruned, unpruned)) = states.flatten() else { return Ok(changes) };
+        let mut waiting = other_sets().filter(|it| needs_stack(sync, &it.owner, &commit.id));
+        let is_admitted =
             |state, set: &DeclaredSet| admit(state, sync, &Request::ApplySet(set.clone()), now).is_ok();
-        match waiting.find(|it| !fits(&kept, it) && fits(&pruned, it)) {
+        match waiting.find(|it| !is_admitted(&unpruned, it) && is_admitted(&pruned, it)) {
             Some(other) => {
                 needed(format!("stack {} needs a port or route of a removed service", other.owner))
             }

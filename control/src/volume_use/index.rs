@@ -67,11 +67,11 @@ impl VolumeSlot {
         state: &'a State,
         name: &'a str,
     ) -> impl Iterator<Item = &'a Arc<Task>> {
-        let uses = move |task: &Task| {
+        let uses_volume = move |task: &Task| {
             task.spec_version == self.service.spec_version
                 || task_uses(state, task).iter().any(|it| it.name == name)
         };
-        self.tasks.iter().filter(move |task| task.node.is_some() && uses(task))
+        self.tasks.iter().filter(move |task| task.node.is_some() && uses_volume(task))
     }
 }
 
@@ -112,8 +112,8 @@ impl VolumeIndex {
         let reports = state.volume_reports().filter(|report| is_present(state, report.node));
         let copies = reports.flat_map(|report| {
             let from = report.copies.partition_point(|copy| copy.name.as_str() < name);
-            let same = report.copies[from..].iter().take_while(|copy| copy.name == name);
-            same.map(|copy| (report.node, copy.clone()))
+            let matching = report.copies[from..].iter().take_while(|copy| copy.name == name);
+            matching.map(|copy| (report.node, copy.clone()))
         });
         copies.collect()
     }
@@ -265,8 +265,8 @@ pub(crate) fn colocation_conflict(state: &State, units: &[&VolumeSlot]) -> Optio
 pub(crate) fn list<T: ToString>(names: impl IntoIterator<Item = T>) -> String {
     let mut names: Vec<String> = names.into_iter().map(|name| name.to_string()).collect();
     if names.len() > NAMES_MAX {
-        let more = names.split_off(NAMES_MAX - 1).len();
-        names.push(format!("{more} more"));
+        let omitted = names.split_off(NAMES_MAX - 1).len();
+        names.push(format!("{omitted} more"));
     }
     match names.pop() {
         Some(last) if !names.is_empty() => format!("{} and {last}", names.join(", ")),

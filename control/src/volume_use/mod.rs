@@ -46,7 +46,7 @@ pub(crate) fn slot_uses(state: &State, service: &Service, spec: &TaskSpec, slot:
     let placeholders = Placeholders::for_slot(service, slot);
     let mut uses: Vec<VolumeUse> = Vec::new();
     for mount in spec.mounts() {
-        let found = match mount {
+        let volume_use = match mount {
             Mount::Volume { .. } => named_volume_use(service, mount, &placeholders),
             // A read-only mount is placed with the files that another service of its stack writes.
             Mount::Bind { source, read_only: true, .. } => {
@@ -59,11 +59,11 @@ pub(crate) fn slot_uses(state: &State, service: &Service, spec: &TaskSpec, slot:
                 .and_then(|it| host_path_use(service, mount, it, slot, &placeholders)),
             Mount::Tmpfs { .. } => None,
         };
-        let Some(found) = found else { continue };
-        match uses.iter_mut().find(|existing| existing.name == found.name) {
-            Some(existing) if found.is_writable && !existing.is_writable => *existing = found,
+        let Some(volume_use) = volume_use else { continue };
+        match uses.iter_mut().find(|existing| existing.name == volume_use.name) {
+            Some(existing) if volume_use.is_writable && !existing.is_writable => *existing = volume_use,
             Some(_) => {}
-            None => uses.push(found),
+            None => uses.push(volume_use),
         }
     }
     if let Some(prefix) = anonymous_prefix(service, slot) {
@@ -286,7 +286,8 @@ fn anonymous_volume_use(name: &str, slot: Slot) -> Option<VolumeUse> {
 }
 
 fn is_unpredictable(source: &str) -> bool {
-    source.contains("{{") && [".Node.", ".Task.ID", ".Task.Name"].iter().any(|word| source.contains(word))
+    source.contains("{{")
+        && [".Node.", ".Task.ID", ".Task.Name"].iter().any(|placeholder| source.contains(placeholder))
 }
 
 /// Whether all tasks of a service can run on the node that has a volume's only copy.

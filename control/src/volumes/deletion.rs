@@ -71,24 +71,24 @@ impl VolumeListing {
 
 pub(crate) fn delete(
     state: &State,
-    listed: &VolumeListing,
+    listing: &VolumeListing,
     volume: Volume,
     retention: Duration,
     now: Timestamp,
 ) -> Result<Change, Rejection> {
-    let users = &active_users(state, &listed.name) | &native_users(state, &listed.name);
+    let users = &active_users(state, &listing.name) | &native_users(state, &listing.name);
     if !users.is_empty() {
         return Err(Rejection::FailedPrecondition(format!(
             "volume {} is used by {}",
-            listed.name,
+            listing.name,
             list(users)
         )));
     }
-    let copies = listed.copies.iter().filter(|(_, copy)| copy.location != CopyLocation::Incoming);
+    let copies = listing.copies.iter().filter(|(_, copy)| copy.location != CopyLocation::Incoming);
     let stale = copies.map(|(node, copy)| {
-        let earlier = volume.stale.iter().find(|it| (it.node, it.generation) == (*node, copy.generation));
-        let discard = retention.is_zero() || earlier.is_some_and(|it| it.discard);
-        let expires_at = earlier.and_then(|it| it.expires_at).unwrap_or(now.after(retention));
+        let existing = volume.stale.iter().find(|it| (it.node, it.generation) == (*node, copy.generation));
+        let discard = retention.is_zero() || existing.is_some_and(|it| it.discard);
+        let expires_at = existing.and_then(|it| it.expires_at).unwrap_or(now.after(retention));
         StaleCopy {
             node: *node,
             generation: copy.generation,
@@ -96,7 +96,7 @@ pub(crate) fn delete(
             discard,
         }
     });
-    let (stale, generation) = (stale.collect(), volume.next_generation(&listed.copies, now));
+    let (stale, generation) = (stale.collect(), volume.next_generation(&listing.copies, now));
     let (kind, scope, notice) = (VolumeKind::Named, VolumeScope::Single, String::new());
     Ok(Volume { kind, scope, generation, notice, stale, ..volume.into_abandoned(state) }.into_change(true))
 }

@@ -31,7 +31,7 @@ type VolumeTransition = (Volume, bool);
 
 pub(super) fn reconcile(builder: &mut PlanBuilder, index: &VolumeIndex, name: &str) {
     let state = builder.state();
-    let facts = VolumeContext { state, index, name, copies: index.copies(name), now: builder.now };
+    let context = VolumeContext { state, index, name, copies: index.copies(name), now: builder.now };
     let before = state.volume(name).cloned();
     let written = || {
         index
@@ -45,16 +45,16 @@ pub(super) fn reconcile(builder: &mut PlanBuilder, index: &VolumeIndex, name: &s
     volume.kind = written().unwrap_or(volume.kind);
     let mut restart = false;
     for _ in 0..TRANSITIONS_MAX {
-        let Some((next, restarts)) = facts.next_transition(&volume).filter(|(next, _)| *next != volume)
+        let Some((next, restarts)) = context.next_transition(&volume).filter(|(next, _)| *next != volume)
         else {
             break;
         };
         (volume, restart) = (next, restart || restarts);
     }
-    volume.has_group = volume.state == VolumeState::Unplaced && facts.member_slots().nth(1).is_some();
-    let due = facts.expire_stale_copies(&mut volume);
+    volume.has_group = volume.state == VolumeState::Unplaced && context.member_slots().nth(1).is_some();
+    let due = context.expire_stale_copies(&mut volume);
     let change = match before {
-        Some(before) if facts.is_unneeded(&volume) => Some(before.removal_change()),
+        Some(before) if context.is_unneeded(&volume) => Some(before.removal_change()),
         Some(before) if *before == volume => None,
         _ => Some(volume.into_change(restart)),
     };
@@ -116,10 +116,12 @@ impl VolumeContext<'_> {
         let is_writing =
             |task: &&Arc<Task>| task.is_live() && (task.is_wanted() || !self.state.is_lost(task));
         let running: BTreeSet<NodeId> = tasks().filter(is_writing).filter_map(|task| task.node).collect();
-        let only = running.first().copied().filter(|_| running.len() == 1);
+        let sole_node = running.first().copied().filter(|_| running.len() == 1);
         let is_service = writers.iter().all(|unit| !is_standalone(&unit.service));
-        volume.home =
-            only.filter(|_| is_service).or(volume.home).filter(|home| self.present_node(*home).is_some());
+        volume.home = sole_node
+            .filter(|_| is_service)
+            .or(volume.home)
+            .filter(|home| self.present_node(*home).is_some());
         volume.state = if volume.home.is_some() { VolumeState::Placed } else { VolumeState::Unplaced };
         let is_written = writers.iter().any(|unit| unit.is_active());
         if !is_written || running.len() > 1 || self.needs_per_node(&volume) || self.is_split(&volume) {
@@ -130,14 +132,18 @@ impl VolumeContext<'_> {
         };
         let has_data =
             |node: &NodeId| self.active_copy_on(*node).is_some() || !self.would_report_copy(&volume, *node);
-        let ran = tasks()
+        let last_node = tasks()
             .filter(|task| has_run(task))
             .max_by_key(|task| task.meta.number)
             .and_then(|task| task.node);
-        let ran = ran.filter(|node| self.present_node(*node).is_some()).filter(has_data);
+        let last_node = last_node.filter(|node| self.present_node(*node).is_some()).filter(has_data);
         let preferred = volume.home.filter(allows).filter(has_data);
-        let home =
-            only.filter(|_| is_service).or(preferred.filter(|_| !is_service)).or(only).or(ran).or(preferred);
+        let home = sole_node
+            .filter(|_| is_service)
+            .or(preferred.filter(|_| !is_service))
+            .or(sole_node)
+            .or(last_node)
+            .or(preferred);
         let (scope, origin) = (VolumeScope::Single, VolumeOrigin::Existing);
         let volume = Volume { scope, origin, state: VolumeState::Unplaced, home: None, ..volume };
         match home {
@@ -236,8 +242,9 @@ impl VolumeContext<'_> {
 
     /// Whether nodes report a later move or copy than the state records, as happens after a restore from a backup.
     fn is_contradicted(&self, volume: &Volume, at_home: Option<&VolumeCopy>) -> bool {
-        let moving = volume.transfer.as_ref().map_or(0, |transfer| transfer.generation);
-        let is_sealed = |copy: &VolumeCopy| copy.sealed_for > volume.aborted && copy.sealed_for != moving;
+        let transfer_generation = volume.transfer.as_ref().map_or(0, |transfer| transfer.generation);
+        let is_sealed =
+            |copy: &VolumeCopy| copy.sealed_for > volume.aborted && copy.sealed_for != transfer_generation;
         let is_replaced = !matches!(volume.origin, VolumeOrigin::Stored | VolumeOrigin::Existing);
         volume.kind.is_managed()
             && (at_home.is_some_and(is_sealed) && !is_replaced
@@ -332,7 +339,7 @@ impl VolumeContext<'_> {
         let copies = self
             .active_copies()
             .filter_map(|(node, copy)| Some((self.state.node(*node).filter(is_ready)?, copy)));
-        copies.into_iter().find(|found| is_current(*found)).map(|(node, _)| node.id)
+        copies.into_iter().find(|candidate| is_current(*candidate)).map(|(node, _)| node.id)
     }
 
     fn move_home_to(&self, volume: Volume, node: NodeId) -> Volume {
@@ -349,13 +356,13 @@ impl VolumeContext<'_> {
         };
         volume.stale.retain(|copy| is_there(copy.node, copy.generation));
         let is_healthy = || {
-            let serves = |unit: &VolumeSlot| {
+            let is_serving = |unit: &VolumeSlot| {
                 unit.service.spec.mode.is_job()
                     || unit.tasks.iter().any(|task| task.is_live() && task.is_serving())
             };
             volume.origin == VolumeOrigin::Stored
                 && volume.transfer.is_none()
-                && self.member_slots().all(serves)
+                && self.member_slots().all(is_serving)
         };
         // Of all the ways to empty a volume, only its deletion leaves copies that expire.
         let is_deleted = volume.origin == VolumeOrigin::Empty;
@@ -390,12 +397,12 @@ impl VolumeContext<'_> {
 
     /// The slots that write to the volume. Standalone containers are included only if no service writes to it.
     fn writer_slots(&self) -> Vec<&VolumeSlot> {
-        let all = self
+        let writers = self
             .index
             .users(self.name)
             .filter(|(_, used)| used.in_placement_group && used.is_writable)
             .map(|(unit, _)| unit);
-        let (standalone, services): (Vec<_>, Vec<_>) = all.partition(|unit| is_standalone(&unit.service));
+        let (standalone, services): (Vec<_>, Vec<_>) = writers.partition(|unit| is_standalone(&unit.service));
         if services.is_empty() { standalone } else { services }
     }
 

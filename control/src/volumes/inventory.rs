@@ -70,8 +70,8 @@ pub fn list_volumes(state: &State) -> Vec<VolumeListing> {
 /// The volumes whose only current copy is on a node, and that a service would wait for.
 pub(crate) fn volumes_needed_on(state: &State, node: NodeId) -> Vec<(Arc<Volume>, Vec<String>)> {
     let index = VolumeIndex::new(state);
-    let here = state.cluster_volumes().filter(|volume| volume.single_home() == Some(node));
-    let needed = here.filter_map(|volume| {
+    let local_volumes = state.cluster_volumes().filter(|volume| volume.single_home() == Some(node));
+    let needed = local_volumes.filter_map(|volume| {
         let users = index.users(&volume.name).filter(|(unit, used)| used.is_writable && !unit.fails_over());
         let waiting =
             users.filter(|(unit, _)| unit.is_active() || !crate::volume_use::is_standalone(&unit.service));
@@ -85,13 +85,14 @@ pub(crate) fn volumes_needed_on(state: &State, node: NodeId) -> Vec<(Arc<Volume>
 /// Describes the data that a node takes with it when it leaves the cluster. `after` is the state without the node.
 pub fn data_loss_warnings(before: &State, after: &State, node: NodeId) -> Vec<String> {
     let Some(host) = before.node(node).map(|node| &node.hostname) else { return Vec::new() };
-    let describe = |listed: VolumeListing| {
+    let describe = |listing: VolumeListing| {
         let is_here = |(on, copy): &(NodeId, VolumeCopy)| {
             *on == node && copy.location == CopyLocation::Active && !copy.empty
         };
-        let (name, services) = (&listed.name, list(&listed.services));
-        let Some(volume) = listed.volume.as_ref().filter(|volume| volume.scope == VolumeScope::Single) else {
-            let is_used = !services.is_empty() && listed.copies.iter().any(is_here);
+        let (name, services) = (&listing.name, list(&listing.services));
+        let Some(volume) = listing.volume.as_ref().filter(|volume| volume.scope == VolumeScope::Single)
+        else {
+            let is_used = !services.is_empty() && listing.copies.iter().any(is_here);
             return is_used
                 .then(|| format!("the copy of volume {name} that {services} used on {host} leaves with it"));
         };
@@ -120,12 +121,12 @@ pub fn moving_group_volumes<'a>(state: &'a State, name: &str) -> Vec<&'a Arc<Vol
 /// # Errors
 /// If there is no such node.
 pub fn node_with_copy(state: &State, name: &str) -> Result<Arc<Node>, Rejection> {
-    let listed = find(state, name)?;
-    let active = listed
+    let listing = find(state, name)?;
+    let active = listing
         .copies
         .iter()
-        .filter(|(node, copy)| copy.location == CopyLocation::Active && !listed.is_stale(*node, copy));
-    let nodes: Vec<NodeId> = match listed.volume.as_ref().and_then(|volume| volume.single_home()) {
+        .filter(|(node, copy)| copy.location == CopyLocation::Active && !listing.is_stale(*node, copy));
+    let nodes: Vec<NodeId> = match listing.volume.as_ref().and_then(|volume| volume.single_home()) {
         Some(home) => vec![home],
         None => active.map(|(node, _)| *node).collect(),
     };
@@ -138,7 +139,7 @@ pub fn node_with_copy(state: &State, name: &str) -> Result<Arc<Node>, Rejection>
 }
 
 pub(crate) fn find(state: &State, name: &str) -> Result<VolumeListing, Rejection> {
-    list_volumes(state).into_iter().find(|listed| listed.name == name).ok_or_else(|| {
+    list_volumes(state).into_iter().find(|listing| listing.name == name).ok_or_else(|| {
         Rejection::NotFound(format!(
             "no such volume: {}; `rswarm volume ls --cluster` lists them",
             sanitize_for_display(name)

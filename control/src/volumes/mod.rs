@@ -50,8 +50,8 @@ pub fn record_reported_volumes<'a>(
     }
     let reported: BTreeSet<&str> = reported.into_iter().filter(|name| is_volume_name(name)).collect();
     let reported: BTreeSet<&str> = reported.into_iter().take(VOLUMES_MAX).collect();
-    let none = BTreeSet::new();
-    let existing = state.volumes_on(node).unwrap_or(&none);
+    let empty = BTreeSet::new();
+    let existing = state.volumes_on(node).unwrap_or(&empty);
     let gained: Vec<String> =
         reported.iter().filter(|name| !existing.contains(**name)).map(|name| (*name).to_owned()).collect();
     let lost: Vec<String> =
@@ -127,8 +127,10 @@ fn tasks_to_evict(state: &State, index: &VolumeIndex) -> BTreeSet<(ServiceId, Ta
     }
     for name in state.backup_policies().map(|policy| &policy.volume) {
         let tasks = state.backup_stops_tasks_on(name).into_iter().flat_map(|node| state.tasks_on(node));
-        let uses = |task: &Task| volume_use::task_uses(state, task).iter().any(|used| used.name == *name);
-        evicted.extend(tasks.filter(|task| runs(task) && uses(task)).map(|task| (task.service, task.id)));
+        let uses_volume =
+            |task: &Task| volume_use::task_uses(state, task).iter().any(|used| used.name == *name);
+        evicted
+            .extend(tasks.filter(|task| runs(task) && uses_volume(task)).map(|task| (task.service, task.id)));
     }
     evicted
 }

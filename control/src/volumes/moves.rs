@@ -117,22 +117,23 @@ pub(crate) fn plan_move(
         None => choose_target(state, &units, &volumes)?,
     };
     let moved: Vec<_> = volumes.iter().filter(|volume| volume.home != Some(target.id)).collect();
-    if let Some(why) = moved.iter().find_map(|volume| {
+    if let Some(reason) = moved.iter().find_map(|volume| {
         immovable_reason(state, volume).or_else(|| move_delay_reason(state, index, volume))
     }) {
-        return Err(why);
+        return Err(reason);
     }
-    if let Some(why) = target_rejection_reason(state, &units, target).filter(|_| !moved.is_empty()) {
-        return Err(why);
+    if let Some(reason) = target_rejection_reason(state, &units, target).filter(|_| !moved.is_empty()) {
+        return Err(reason);
     }
     let generations = moved.iter().map(|volume| volume.next_generation(index.copies(&volume.name), now));
     // Each move is identified by a unique generation.
-    let others = state.cluster_volumes().filter_map(|volume| Some(volume.transfer.as_ref()?.generation + 1));
-    let generation = generations.chain(others).max().unwrap_or_default();
+    let next_generations =
+        state.cluster_volumes().filter_map(|volume| Some(volume.transfer.as_ref()?.generation + 1));
+    let generation = generations.chain(next_generations).max().unwrap_or_default();
     let transfer = Some(VolumeMove { target: target.id, generation, finalizing: false, downtime_max });
-    let begun =
+    let with_transfer =
         |volume: &Volume| Volume { transfer: transfer.clone(), failure: String::new(), ..volume.clone() };
-    Ok(moved.into_iter().map(|volume| begun(volume).into_change(false)).collect())
+    Ok(moved.into_iter().map(|volume| with_transfer(volume).into_change(false)).collect())
 }
 
 /// Aborts the volume's move, if it has one. The source then unseals its copy.
@@ -150,12 +151,14 @@ pub(super) fn must_leave_node(units: &[&VolumeSlot], node: &Node) -> bool {
 
 /// Why a volume can never move from its home.
 pub(crate) fn immovable_reason(state: &State, volume: &Volume) -> Option<String> {
-    let what = volume.describe();
+    let description = volume.describe();
     match (volume.kind, volume.home.and_then(|home| state.node(home))) {
-        (VolumeKind::HostPath, _) => Some(format!("{what} cannot be moved")),
-        (VolumeKind::Device, _) => Some(format!("{what} is on a device of its node, and cannot be moved")),
+        (VolumeKind::HostPath, _) => Some(format!("{description} cannot be moved")),
+        (VolumeKind::Device, _) => {
+            Some(format!("{description} is on a device of its node, and cannot be moved"))
+        }
         _ if volume.scope != VolumeScope::Single => {
-            Some(format!("{what} has a copy on each node, and cannot be moved"))
+            Some(format!("{description} has a copy on each node, and cannot be moved"))
         }
         (_, Some(home)) => outdated_node_reason(home),
         (_, None) => Some(volume.describe_missing_home(state)),
@@ -200,11 +203,11 @@ fn choose_target<'a>(
         let fixed = moved().filter(|volume| immovable_reason(state, volume).is_some()).count();
         (fixed, moved().count(), state.tasks_on(node.id).filter(|task| task.is_live()).count())
     };
-    let fitting = state
+    let candidates = state
         .nodes()
         .filter(is_candidate)
         .filter(|node| target_rejection_reason(state, units, node).is_none());
-    fitting.min_by_key(cost).ok_or_else(|| {
+    candidates.min_by_key(cost).ok_or_else(|| {
         let reasons =
             state.nodes().filter(is_candidate).filter_map(|node| target_rejection_reason(state, units, node));
         match list(reasons) {
@@ -230,9 +233,9 @@ fn needs_placement(state: &State, unit: &VolumeSlot) -> bool {
 
 fn incoming_copy<'a>(index: &'a VolumeIndex, volume: &Volume) -> Option<&'a VolumeCopy> {
     let transfer = volume.transfer.as_ref()?;
-    let wanted = (transfer.target, CopyLocation::Incoming, transfer.generation);
+    let expected = (transfer.target, CopyLocation::Incoming, transfer.generation);
     let mut copies = index.copies(&volume.name).iter();
-    copies.find(|(node, copy)| (*node, copy.location, copy.generation) == wanted).map(|(_, copy)| copy)
+    copies.find(|(node, copy)| (*node, copy.location, copy.generation) == expected).map(|(_, copy)| copy)
 }
 
 /// Why a move cannot continue.
@@ -277,9 +280,9 @@ fn move_failure_reason(
 
 fn commit_move(mut volume: Volume, transfer: &VolumeMove, now: Timestamp) -> Volume {
     let expires_at = Some(now.after(SOURCE_RETENTION));
-    let left =
+    let stale_copy =
         volume.home.map(|node| StaleCopy { node, generation: volume.generation, expires_at, discard: false });
-    volume.stale.extend(left);
+    volume.stale.extend(stale_copy);
     let generation = transfer.generation;
     let volume = volume.with_restored_home(transfer.target, now);
     Volume { generation, source_generation: generation, origin: VolumeOrigin::Copy, transfer: None, ..volume }

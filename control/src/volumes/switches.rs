@@ -24,8 +24,8 @@ pub fn switch_warnings(state: &State, set: Option<&DeclaredSet>, spec: &ServiceS
 
 /// Describes the first volume that `set` replaces with an empty one.
 pub(crate) fn describe_renamed_volume(state: &State, set: &DeclaredSet) -> Option<String> {
-    let mut all = set.services.iter().flat_map(|it| switches(state, Some(set), &it.spec));
-    let switch = all.find(|it| it.starts_empty(state))?;
+    let mut all_switches = set.services.iter().flat_map(|it| switches(state, Some(set), &it.spec));
+    let switch = all_switches.find(|it| it.starts_empty(state))?;
     let Switch { writer, old, new, .. } = switch;
     Some(format!("replaces {old} of {writer} with {new}, which starts empty; {}", switch.fix()))
 }

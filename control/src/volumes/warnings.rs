@@ -112,8 +112,8 @@ fn use_warning(state: &State, index: &VolumeIndex, unit: &VolumeSlot, used: &Vol
             .then(|| format!("tasks of {service} on different nodes see different files in volume {name}"));
     }
     let (members, _) = index.placement_group_by(name, |_| false);
-    if let Some(why) = colocation_conflict(state, &members) {
-        return Some(format!("{why}, so they see different files in {}", used.source));
+    if let Some(conflict) = colocation_conflict(state, &members) {
+        return Some(format!("{conflict}, so they see different files in {}", used.source));
     }
     let volume = volume.filter(|volume| volume.scope == VolumeScope::Single);
     let copies = index.copies(name);
@@ -166,7 +166,7 @@ fn unreachable_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
         Mode::Global | Mode::GlobalJob { .. } => return Vec::new(),
     };
     let is_alone = slots.len() == 1;
-    let waits = |claim| match claim {
+    let must_wait = |claim| match claim {
         VolumeAffinity::Owns => spec.task.is_pinned_to_data(),
         VolumeAffinity::Shares => spec.task.is_pinned_to_data() && is_alone,
         VolumeAffinity::Reads => false,
@@ -178,8 +178,8 @@ fn unreachable_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
         let id = node.id.to_string();
         for slot in slots.clone().map(Slot::Replica) {
             let placeholders = Placeholders::for_planned_service(&spec.name, slot, &id, &node.hostname);
-            let found = sources.iter().map(|(source, claim)| (placeholders.expand(source), *claim));
-            for (name, claim) in found.filter(|(name, _)| names.contains(name)) {
+            let expanded = sources.iter().map(|(source, claim)| (placeholders.expand(source), *claim));
+            for (name, claim) in expanded.filter(|(name, _)| names.contains(name)) {
                 let holders = volumes.entry(name).or_default();
                 match satisfies_constraints(&spec.task.placement, node) {
                     true => holders.allowed.insert(&node.hostname),
@@ -187,7 +187,7 @@ fn unreachable_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
                 };
                 holders.is_available |=
                     holders.allowed.contains(node.hostname.as_str()) && !node.status.is_lost();
-                holders.is_waited_for |= waits(claim);
+                holders.is_waited_for |= must_wait(claim);
             }
             if !sources.iter().any(|(source, _)| source.contains("{{")) {
                 break;

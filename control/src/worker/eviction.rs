@@ -35,14 +35,14 @@ impl Shutdown {
     pub(super) fn evict_stoppable(
         &self,
         node: NodeId,
-        held: &mut BTreeMap<TaskId, LocalTask>,
+        local_tasks: &mut BTreeMap<TaskId, LocalTask>,
         effects: &mut ActionQueue<'_>,
     ) {
         let runs = |task: &LocalTask| matches!(task.observed_state, Observed::Starting | Observed::Running);
         let running: BTreeSet<TaskId> =
-            held.iter().filter(|(_, task)| runs(task)).map(|(id, _)| *id).collect();
+            local_tasks.iter().filter(|(_, task)| runs(task)).map(|(id, _)| *id).collect();
         let stoppable = self.plan.stoppable_tasks(&running);
-        for (id, task) in held {
+        for (id, task) in local_tasks {
             let is_stopping = matches!(task.pending_request, PendingRequest::Stop | PendingRequest::StopSoon);
             let must_wait = running.contains(id) && !stoppable.contains(id);
             if task.observed_state.is_terminal() || is_stopping || must_wait {

@@ -106,7 +106,8 @@ impl Group {
 
     /// Starts nothing from now on, and stops the containers from `at`, within `grace`. The caller cancels pending starts.
     pub fn stop(&mut self, at: Timestamp, grace: Duration) {
-        self.stop = Some(self.stop.map_or((at, grace), |known| (known.0.min(at), known.1.min(grace))));
+        self.stop =
+            Some(self.stop.map_or((at, grace), |existing| (existing.0.min(at), existing.1.min(grace))));
         self.progress.result_of.get_or_insert(0);
         self.members.iter_mut().for_each(|member| member.is_starting = false);
     }
@@ -147,11 +148,11 @@ impl Group {
 
     /// Takes the state of each container, and returns what to do. `has_lease` is whether the node is in contact with
     /// the managers.
-    pub fn advance(&mut self, seen: &[Observation], now: Timestamp, has_lease: bool) -> Vec<Command> {
-        for (index, seen) in seen.iter().enumerate().take(self.members.len()) {
+    pub fn advance(&mut self, observed: &[Observation], now: Timestamp, has_lease: bool) -> Vec<Command> {
+        for (index, observed) in observed.iter().enumerate().take(self.members.len()) {
             if !self.members[index].is_starting {
-                let seen = self.members[index].exit_override.as_ref().unwrap_or(seen).clone();
-                self.observe(index, seen, now, has_lease);
+                let observed = self.members[index].exit_override.as_ref().unwrap_or(observed).clone();
+                self.observe(index, observed, now, has_lease);
             }
         }
         let containers = || self.spec.containers.iter().zip(&self.progress.containers);
@@ -163,7 +164,7 @@ impl Group {
         if self.stop.is_none() && (is_complete || self.is_orphaned || self.progress.result_of.is_some()) {
             self.stop(now, self.spec.stop_grace().unwrap_or_default());
             // A container whose start was pending may be running.
-            return self.advance(seen, now, has_lease);
+            return self.advance(observed, now, has_lease);
         }
         match self.stop {
             Some((at, _)) if now < at => Vec::new(),
@@ -178,12 +179,12 @@ impl Group {
         restarts.chain(self.stop.map(|(at, _)| at)).filter(|at| *at > now).min()
     }
 
-    fn observe(&mut self, index: usize, seen: Observation, now: Timestamp, has_lease: bool) {
+    fn observe(&mut self, index: usize, observation: Observation, now: Timestamp, has_lease: bool) {
         let (member, history) = (&mut self.members[index], &mut self.progress.containers[index]);
-        match seen {
+        match observation {
             Observation::Prepared => {}
             Observation::Starting { pid } | Observation::Running { pid } => {
-                member.has_health_check = matches!(seen, Observation::Starting { .. });
+                member.has_health_check = matches!(observation, Observation::Starting { .. });
                 if history.pid.replace(pid) != Some(pid) {
                     history.up_since_ms = (!member.has_health_check).then_some(now.0);
                     (history.passes_readiness, history.restart_at_ms, history.is_done) = (false, None, false);
@@ -280,9 +281,9 @@ impl Group {
         let stage = self.spec.start_stages().into_iter().rfind(|stage| stage.iter().any(is_running));
         let mut commands = Vec::new();
         for index in stage.into_iter().flatten().filter(is_running) {
-            let own = self.spec.containers[index].stop_grace.min(grace);
-            if self.members[index].stop_grace.replace(own) != Some(own) {
-                commands.push(Command::Stop(index, own.min(grace.saturating_sub(elapsed))));
+            let container_grace = self.spec.containers[index].stop_grace.min(grace);
+            if self.members[index].stop_grace.replace(container_grace) != Some(container_grace) {
+                commands.push(Command::Stop(index, container_grace.min(grace.saturating_sub(elapsed))));
             }
         }
         commands

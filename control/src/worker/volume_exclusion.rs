@@ -52,7 +52,7 @@ impl SlotSpec {
 pub(super) fn must_wait_for_writer(
     task: &AssignedTask,
     assigned: &BTreeMap<TaskId, AssignedTask>,
-    held: &BTreeMap<TaskId, LocalTask>,
+    local_tasks: &BTreeMap<TaskId, LocalTask>,
 ) -> bool {
     if task.spec.mounts().next().is_none() && task.storage.needs_current_copy.is_empty() {
         return false;
@@ -73,7 +73,7 @@ pub(super) fn must_wait_for_writer(
     };
     let runs = |other: &LocalTask| matches!(other.observed_state, Observed::Starting | Observed::Running);
     let writes = !own.volumes.is_empty() || !own.paths.is_empty();
-    writes && held.iter().any(|(id, other)| *id != task.id && runs(other) && conflicts(id, other))
+    writes && local_tasks.iter().any(|(id, other)| *id != task.id && runs(other) && conflicts(id, other))
 }
 
 /// Starts tasks that were waiting for another task to exit.

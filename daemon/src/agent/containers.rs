@@ -10,7 +10,7 @@ use rswarm_proto::v1 as pb;
 pub fn list(executor: &Executor, agent: Option<&Agent>) -> pb::ListContainersResponse {
     let assignment = agent.map(Agent::assignment).unwrap_or_default();
     let ports = agent.map(Agent::published_ports).unwrap_or_default();
-    let described = |container: Container| {
+    let describe = |container: Container| {
         let id: ContainerId = container.id.parse().ok()?;
         let (task, index) = (id.task, usize::from(id.index));
         let report = agent.and_then(|agent| agent.latest_report(task)).and_then(|report| report.status);
@@ -32,7 +32,7 @@ pub fn list(executor: &Executor, agent: Option<&Agent>) -> pb::ListContainersRes
         })
     };
     pb::ListContainersResponse {
-        containers: executor.list().into_iter().filter_map(described).collect(),
+        containers: executor.list().into_iter().filter_map(describe).collect(),
         networks: assignment.networks.values().map(|network| (&**network).into()).collect(),
         node: agent.map(|agent| agent.node.clone()).unwrap_or_default(),
         hostname: crate::machine::hostname(),
@@ -98,19 +98,19 @@ pub async fn add_usage(executor: &Executor, containers: &mut [pb::Container], pr
 fn to_proto(container: Container, is_paused: bool) -> pb::Container {
     use pb::container::State as WireState;
     let label = |name: &str| container.labels.get(name).cloned().unwrap_or_default();
-    let described = pb::Container {
+    let proto = pb::Container {
         name: label(task_runner::NAME_LABEL),
         created_at_ms: label(task_runner::CREATED_LABEL).parse().unwrap_or_default(),
         task: container.id.clone(),
         ..Default::default()
     };
     match container.state {
-        State::Created => pb::Container { state: WireState::Created.into(), ..described },
+        State::Created => pb::Container { state: WireState::Created.into(), ..proto },
         State::Running(running) => pb::Container {
             state: if is_paused { WireState::Paused } else { WireState::Running }.into(),
             started_at_ns: running.started_unix_ns,
             pid: running.pid.unsigned_abs(),
-            ..described
+            ..proto
         },
         State::Exited(exit) => pb::Container {
             state: WireState::Exited.into(),
@@ -119,7 +119,7 @@ fn to_proto(container: Container, is_paused: bool) -> pb::Container {
             exit_code: exit.code,
             oom_killed: exit.oom_killed,
             error: exit.error.unwrap_or_default(),
-            ..described
+            ..proto
         },
     }
 }

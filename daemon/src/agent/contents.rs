@@ -38,7 +38,7 @@ impl TaskRunner {
     ) -> Result<Vec<MemoryFile>> {
         let machine = crate::machine::hostname();
         let placeholders = Placeholders::new(task, &self.node, &machine);
-        let mut all = Vec::new();
+        let mut memory_files = Vec::new();
         for spec in &task.spec.containers {
             let mut env = BTreeMap::new();
             for (kind, file) in spec.options.content_files() {
@@ -49,7 +49,7 @@ impl TaskRunner {
                     let value = variable_value(&built.bytes.0).with_context(context)?;
                     env.insert(file.display_target().to_owned(), value);
                 } else {
-                    all.push(with_fs_group(spec, built));
+                    memory_files.push(with_fs_group(spec, built));
                 }
             }
             for file in &spec.options.field_files {
@@ -61,14 +61,14 @@ impl TaskRunner {
                     bytes,
                     ..MemoryFile::default()
                 };
-                all.push(with_fs_group(spec, file));
+                memory_files.push(with_fs_group(spec, file));
             }
             let overrides = self.resolve_process(task, spec, env)?;
             if !overrides.env.is_empty() || !overrides.args.is_empty() {
-                all.push(MemoryFile::with_overrides(&overrides));
+                memory_files.push(MemoryFile::with_overrides(&overrides));
             }
         }
-        Ok(all)
+        Ok(memory_files)
     }
 
     /// Updates the secrets and configs in the task's container to their current versions, if it has any.

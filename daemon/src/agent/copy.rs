@@ -62,11 +62,11 @@ pub async fn serve(
     if !send_output(&sink, Output::Opened(true)).await {
         return;
     }
-    let done = match options.into {
+    let result = match options.into {
         false => copy_from_container(root, path, options, &sink).await,
         true => copy_into_container(root, path, options, input).await,
     };
-    let last = match done {
+    let last = match result {
         Ok(()) => Output::ExitCode(0),
         Err(error) => {
             let reason = rswarm_containers::image::describe_error(&error);
@@ -163,8 +163,8 @@ async fn copy_into_container(
             }
         }
     };
-    let ((), done) = tokio::join!(pass, work);
-    done.map_err(io::Error::other)?
+    let ((), result) = tokio::join!(pass, work);
+    result.map_err(io::Error::other)?
 }
 
 /// A writer that sends its bytes to the client.

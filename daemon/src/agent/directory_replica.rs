@@ -51,9 +51,9 @@ impl DirectoryReplica {
         self.generation != 0
     }
 
-    /// The table of node `me`.
-    pub fn table_for_node(&self, me: NodeId) -> EndpointTable {
-        self.directory.table_for_node(me)
+    /// The table of node `local_node`.
+    pub fn table_for_node(&self, local_node: NodeId) -> EndpointTable {
+        self.directory.table_for_node(local_node)
     }
 }
 

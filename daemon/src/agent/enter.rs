@@ -24,8 +24,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// The stream of output to the client.
 pub type OutputSender = mpsc::Sender<Result<pb::EnterOutput, Status>>;
 
-pub async fn send_output(sink: &OutputSender, what: Output) -> bool {
-    sink.send(Ok(pb::EnterOutput { what: Some(what) })).await.is_ok()
+pub async fn send_output(sink: &OutputSender, output: Output) -> bool {
+    sink.send(Ok(pb::EnterOutput { what: Some(output) })).await.is_ok()
 }
 
 /// Runs an exec process until it exits or the client disconnects. On disconnect the process keeps running, as in
@@ -135,7 +135,7 @@ pub async fn attach(
     sink: OutputSender,
 ) {
     let mut streams = ProcessStreams { stdin: None, outputs: Vec::new(), terminal: None };
-    let begun = async {
+    let setup = async {
         let failed =
             |error| Error::Io { what: "cannot create the standard streams for attach".into(), error };
         let mut sinks = create_stdio_pipes(false, &mut streams).map_err(failed)?;
@@ -164,7 +164,7 @@ pub async fn attach(
         }
         Ok::<_, Error>(attached)
     };
-    let mut attached = match begun.await {
+    let mut attached = match setup.await {
         Ok(attached) => attached,
         Err(error) => {
             let _ = sink.send(Err(Status::failed_precondition(error.to_string()))).await;
@@ -329,8 +329,8 @@ pub async fn forward(
 /// The innermost cause of an error.
 fn root_cause(error: &Error) -> String {
     let mut cause: &dyn std::error::Error = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
+    while let Some(source) = cause.source() {
+        cause = source;
     }
     cause.to_string()
 }

@@ -80,7 +80,7 @@ impl AgentLoop {
         {
             return self.advance_group(task);
         }
-        let (container, seen) = match event {
+        let (container, observation) = match event {
             executor::Event::Exited { id, .. } if rswarm_builder::is_step(&id) => return,
             executor::Event::Started { id, pid } => {
                 let Ok(container) = self.runner.executor.inspect(&id) else { return };
@@ -107,7 +107,7 @@ impl AgentLoop {
             }
         };
         if let Some(task) = task_runner::parse_task_id(&container) {
-            self.handle_observation(task, seen);
+            self.handle_observation(task, observation);
             self.watch_container(task.container(0));
         }
     }
@@ -133,10 +133,10 @@ impl AgentLoop {
     /// Immediately tells all nodes that a container has exited, so that they stop routing connections to it. The leader
     /// also tells them later, after it receives the status report.
     pub(super) fn broadcast_exit(&self, container: &str) {
-        let Ok(ended) = self.runner.executor.inspect(container) else { return };
-        self.release_container_resources(&ended);
+        let Ok(exited) = self.runner.executor.inspect(container) else { return };
+        self.release_container_resources(&exited);
         let (overlay, attachments) =
-            (self.runner.overlay.clone(), task_runner::parse_network_addresses(&ended.labels));
+            (self.runner.overlay.clone(), task_runner::parse_network_addresses(&exited.labels));
         crate::background::spawn(async move {
             if let Err(error) = overlay.report_exit(attachments).await {
                 tracing::debug!(%error, "cannot notify other nodes that a task has exited");
@@ -166,8 +166,8 @@ impl AgentLoop {
         first: SessionMessage,
         waiting: &mut mpsc::Receiver<SessionMessage>,
     ) {
-        let behind = std::iter::from_fn(|| waiting.try_recv().ok()).take(MESSAGE_QUEUE_CAPACITY);
-        for incoming in std::iter::once(first).chain(behind) {
+        let queued = std::iter::from_fn(|| waiting.try_recv().ok()).take(MESSAGE_QUEUE_CAPACITY);
+        for incoming in std::iter::once(first).chain(queued) {
             // An assignment may need the networks of an earlier table.
             if matches!(incoming, SessionMessage::Assignment(_) | SessionMessage::Difference(_)) {
                 self.tables.apply_pending(&self.runner.overlay).await;
@@ -258,11 +258,11 @@ impl AgentLoop {
         self.execute_effects(effects);
     }
 
-    pub(super) fn handle_observation(&mut self, task: TaskId, seen: Observation) {
-        if seen == Observation::Gone {
+    pub(super) fn handle_observation(&mut self, task: TaskId, observation: Observation) {
+        if observation == Observation::Gone {
             self.forget_group(task);
         }
-        let effects = self.worker.handle_observation(task, seen);
+        let effects = self.worker.handle_observation(task, observation);
         self.execute_effects(effects);
     }
 
@@ -354,13 +354,13 @@ impl AgentLoop {
         generation: u64,
         work: impl Future<Output = Option<Observation>> + Send + 'static,
     ) {
-        if let Some((_, earlier)) = self.running_steps.remove(&task) {
-            earlier.abort();
+        if let Some((_, previous)) = self.running_steps.remove(&task) {
+            previous.abort();
         }
-        let done = self.step_result_tx.clone();
+        let result_tx = self.step_result_tx.clone();
         let step = crate::background::spawn(async move {
-            if let Some(seen) = work.await {
-                let _ = done.send((task, generation, seen)).await;
+            if let Some(observation) = work.await {
+                let _ = result_tx.send((task, generation, observation)).await;
             }
         });
         self.running_steps.insert(task, (generation, step.abort_handle()));
@@ -370,11 +370,11 @@ impl AgentLoop {
 impl AgentLoop {
     /// Returns a callback that writes a step's current wait reason to the task's status.
     pub(super) fn progress_reporter(&self, id: ContainerId) -> impl Fn(String) + Send + Sync + use<> {
-        let found = self.observation_tx.clone();
+        let observation_tx = self.observation_tx.clone();
         move |message| {
-            let found = found.clone();
+            let observation_tx = observation_tx.clone();
             crate::background::spawn(async move {
-                found.send((id, Observation::Preparing(message))).await.is_ok()
+                observation_tx.send((id, Observation::Preparing(message))).await.is_ok()
             });
         }
     }

@@ -37,10 +37,10 @@ impl AgentLoop {
         for task in self.worker.local_task_states().map(|(task, _)| task).collect::<Vec<_>>() {
             let Some(layout) = task_layout(&self.runner.executor, task) else { continue };
             let saved = ProgressFile::new(&self.run_dir, task).load();
-            let seen = self.observe_group(task, layout.containers.len());
+            let observations = self.observe_group(task, layout.containers.len());
             let group = match &saved {
                 Some(progress) => Group::new(layout, progress.clone()),
-                None if seen.iter().all(|it| *it == Observation::Prepared) => continue,
+                None if observations.iter().all(|it| *it == Observation::Prepared) => continue,
                 None => Group::orphaned(layout),
             };
             self.groups.insert(task, RunningGroup::new(group, saved));
@@ -89,19 +89,19 @@ impl AgentLoop {
     }
 
     /// Handles the result of a check or a start, or a message about a container.
-    pub(super) fn handle_container_observation(&mut self, id: ContainerId, seen: Observation) {
+    pub(super) fn handle_container_observation(&mut self, id: ContainerId, observation: Observation) {
         let Some(running) =
-            self.groups.get_mut(&id.task).filter(|_| !matches!(seen, Observation::Warning(_)))
+            self.groups.get_mut(&id.task).filter(|_| !matches!(observation, Observation::Warning(_)))
         else {
-            return self.handle_observation(id.task, seen);
+            return self.handle_observation(id.task, observation);
         };
-        match seen {
+        match observation {
             Observation::Running { .. } => {
                 running.group.finish_start(id.index.into(), None);
                 self.refresh_container(id);
             }
-            Observation::Ended { .. } => running.group.finish_start(id.index.into(), Some(seen)),
-            _ => running.group.record_check(id.index.into(), seen, Timestamp(boot_time_ms())),
+            Observation::Ended { .. } => running.group.finish_start(id.index.into(), Some(observation)),
+            _ => running.group.record_check(id.index.into(), observation, Timestamp(boot_time_ms())),
         }
         self.advance_group(id.task);
     }
@@ -150,8 +150,8 @@ impl AgentLoop {
             self.release_group(task, running.was_live);
         }
         self.groups.insert(task, running);
-        for seen in std::iter::once(Observation::Group(Box::new(status))).chain(result) {
-            self.handle_observation(task, seen);
+        for observation in std::iter::once(Observation::Group(Box::new(status))).chain(result) {
+            self.handle_observation(task, observation);
         }
     }
 
@@ -181,10 +181,10 @@ impl AgentLoop {
                         runner.start(id, view.as_deref(), &progress).await
                     };
                     // The group reads the PID from the executor.
-                    let seen = started
+                    let observation = started
                         .await
                         .map_or_else(|error| start_failure(id, &error), |()| Observation::Running { pid: 0 });
-                    let _ = results.send((id, seen)).await;
+                    let _ = results.send((id, observation)).await;
                 });
             }
             Command::Stop(index, grace) => {

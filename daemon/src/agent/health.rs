@@ -129,14 +129,14 @@ pub struct HealthCheckers {
 }
 
 impl HealthCheckers {
-    /// Starts without any checks. Results are sent to `found`.
+    /// Starts without any checks. Results are sent to `observation_tx`.
     pub fn new(
         executor: Arc<Executor>,
-        found: mpsc::Sender<(ContainerId, Observation)>,
+        observation_tx: mpsc::Sender<(ContainerId, Observation)>,
         logs: HealthLogs,
     ) -> Self {
         let start_permits = Arc::new(Semaphore::new(STARTING_PROBES_MAX));
-        Self { executor, observation_tx: found, start_permits, logs, by_container: BTreeMap::new() }
+        Self { executor, observation_tx, start_permits, logs, by_container: BTreeMap::new() }
     }
 
     /// Starts the checks defined in a running container's labels, unless they are already running.
@@ -162,8 +162,8 @@ impl HealthCheckers {
         } else if labels.contains_key(HEALTH_LABEL) {
             // Running without the check is better than never becoming healthy.
             tracing::error!(task = %id, "cannot decode the container's health check; treating the task as healthy");
-            let (found, healthy) = (self.observation_tx.clone(), Observation::Healthy);
-            checkers.spawn(async move { drop(found.send((id, healthy)).await) });
+            let (observation_tx, healthy) = (self.observation_tx.clone(), Observation::Healthy);
+            checkers.spawn(async move { drop(observation_tx.send((id, healthy)).await) });
         }
         if let Some(readiness) = decode_label::<pb::Readiness, Readiness>(labels, READINESS_LABEL) {
             checkers.spawn(watch().run_readiness_probes(
@@ -302,7 +302,7 @@ impl HealthChecker {
         if self.executor.is_paused(&self.container) {
             return None;
         }
-        let (probed_at, began) = (self.clock.now(), std::time::Instant::now());
+        let (probed_at, started_at) = (self.clock.now(), std::time::Instant::now());
         let probe = executor::Probe::from(probe);
         let mut probed = std::pin::pin!(self.executor.probe(&self.container, &probe, limit));
         let outcome = tokio::select! {
@@ -312,7 +312,7 @@ impl HealthChecker {
                 probed.await
             }
         };
-        let was_frozen = self.executor.was_frozen_since(&self.container, began);
+        let was_frozen = self.executor.was_frozen_since(&self.container, started_at);
         if !outcome.is_healthy && (was_frozen || self.executor.is_paused(&self.container)) {
             return None;
         }

@@ -69,9 +69,9 @@ impl MountedVolumes {
             let this = mounted.get_or_insert_with(new).clone();
             let (container, name) = (container.to_owned(), volume.name.clone());
             let mount = move || this.volumes.mount(&container, &[name].into());
-            let described = format!("volume {} ({})", volume.name, files.device);
+            let description = format!("volume {} ({})", volume.name, files.device);
             let server = files.server().unwrap_or(files.device);
-            watch(&described, host_path::run(server, mount), progress).await??;
+            watch(&description, host_path::run(server, mount), progress).await??;
         }
         Ok(mounted)
     }

@@ -40,13 +40,13 @@ pub(super) async fn serve(
         _ => Status::data_loss(error.to_string()),
     })?;
     crate::background::spawn(async move {
-        let over = sleep_past_deadline(until_ms);
-        tokio::pin!(over);
+        let deadline = sleep_past_deadline(until_ms);
+        tokio::pin!(deadline);
         loop {
             let entry = tokio::select! {
                 () = sender.closed() => return,
                 entry = logs.next() => entry,
-                () = &mut over, if follow => return,
+                () = &mut deadline, if follow => return,
             };
             let Some(entry) = entry else { break };
             let line = pb::TaskLogLine {

@@ -195,9 +195,10 @@ impl Agent {
             .context("invalid advertise address in the stored node identity")?;
         // Looked up once, so that the cluster and the overlay are given the same value.
         let underlay = Underlay::for_address(my_addr.ip()).await;
-        let mut left = crate::handover::receive(&host_services.config.run_dir);
-        let history = Arc::new(History::from_handover(&mut left, crate::clock::now()));
-        let overlay = crate::overlay::start(&host_services.config, &identity, underlay, credentials, left)?;
+        let mut inherited = crate::handover::receive(&host_services.config.run_dir);
+        let history = Arc::new(History::from_handover(&mut inherited, crate::clock::now()));
+        let overlay =
+            crate::overlay::start(&host_services.config, &identity, underlay, credentials, inherited)?;
         let dir = host_services.config.state_dir.join("agent");
         let executor = host_services.executor.clone();
         let events = executor.events();
@@ -205,7 +206,7 @@ impl Agent {
 
         let (incoming_sender, incoming) = mpsc::channel(MESSAGE_QUEUE_CAPACITY);
         let (contact_sender, contact) = watch::channel(None);
-        let (order_sender, orders) = watch::channel(AssignedRole::None);
+        let (order_sender, role_rx) = watch::channel(AssignedRole::None);
         let (roots_sender, roots) = watch::channel(None);
         let (assignment_sender, assignment) = watch::channel(Arc::default());
         let (clear, clears) = mpsc::channel(1);
@@ -213,8 +214,8 @@ impl Agent {
         let announcements = Arc::<shutdown::ShutdownFlags>::default();
         let announced = announcements.clone();
         let stop_plan = shutdown::load_plan(&host_services.config.run_dir).await;
-        let (done_sender, done) = mpsc::channel(256);
-        let (found_sender, found) = mpsc::channel(256);
+        let (done_sender, step_result_rx) = mpsc::channel(256);
+        let (found_sender, observation_rx) = mpsc::channel(256);
         let health_logs = HealthLogs::default();
         let checkers = HealthCheckers::new(executor.clone(), found_sender.clone(), health_logs.clone());
         let managers = Arc::new(Mutex::new(KnownManagers {
@@ -222,7 +223,7 @@ impl Agent {
             ..KnownManagers::default()
         }));
         let (outbox, reconnect) = (Outbox::default(), Arc::new(Notify::new()));
-        let described = host_services.clone();
+        let hello_host = host_services.clone();
         let copies = NodeVolumes::new(host_services.volumes.clone(), executor.clone(), assignment.clone());
         let session = Session {
             dialer: dialer.clone(),
@@ -230,14 +231,14 @@ impl Agent {
             message_tx: incoming_sender,
             managers: managers.clone(),
             build_hello: Box::new(move || {
-                let (described, announced) = (described.clone(), announced.clone());
+                let (hello_host, announced) = (hello_host.clone(), announced.clone());
                 Box::pin(async move {
                     pb::Hello {
                         hostname: crate::machine::hostname(),
                         description: Some(pb::NodeDescription {
                             shutting_down: announced.shutdown.load(Ordering::Relaxed),
                             restarting: announced.is_restarting.load(Ordering::Relaxed),
-                            ..(&crate::machine::describe(&described, underlay).await).into()
+                            ..(&crate::machine::describe(&hello_host, underlay).await).into()
                         }),
                         addr: my_addr.to_string(),
                         ..Default::default()
@@ -249,12 +250,12 @@ impl Agent {
             trusted_roots: roots_sender,
             reconnect_signal: reconnect.clone(),
         };
-        let listed = managers.clone();
+        let shared_managers = managers.clone();
         let leader_first = move || {
-            let managers = listed.lock().unwrap_or_else(PoisonError::into_inner);
-            let mut known = managers.addresses.clone();
-            known.sort_by_key(|manager| Some(&manager.node) != managers.leader_id.as_ref());
-            known
+            let managers = shared_managers.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut addresses = managers.addresses.clone();
+            addresses.sort_by_key(|manager| Some(&manager.node) != managers.leader_id.as_ref());
+            addresses
         };
         let wake_outbox = outbox.clone();
         let leader_link = gateway::LeaderLink::new(dialer.clone(), leader_first.clone(), move |call| {
@@ -379,8 +380,8 @@ impl Agent {
             EventReceivers {
                 session_messages: incoming,
                 events,
-                step_results: done,
-                observations: found,
+                step_results: step_result_rx,
+                observations: observation_rx,
                 clear_requests: clears,
                 shutdown_requests: shutdowns,
             },
@@ -392,7 +393,7 @@ impl Agent {
             managers,
             reconnect_signal: reconnect,
             last_leader_contact: contact,
-            assigned_role: orders,
+            assigned_role: role_rx,
             trusted_roots: roots,
             outbox: agent_outbox,
             node: node.to_string(),
@@ -441,8 +442,8 @@ impl Agent {
     }
 
     /// Tells the leader which certificate this node presents, and which roots it trusts.
-    pub fn report_certificate(&self, papers: pb::Papers) {
-        self.outbox.queue_certificate_report(papers);
+    pub fn report_certificate(&self, report: pb::Papers) {
+        self.outbox.queue_certificate_report(report);
     }
 
     /// Whether this node distrusts the certificates of all known managers.
@@ -463,13 +464,13 @@ impl Agent {
 
     /// Uses these `ip[:port]` addresses for manager discovery until a manager sends the full manager list.
     pub fn set_manager_addresses(&self, addrs: &[String]) -> Result<()> {
-        let known = addrs.iter().map(|addr| {
+        let addresses = addrs.iter().map(|addr| {
             let addr = parse_manager_addr(addr)?.to_string();
             Ok(ManagerAddr { node: ca::ANY_NODE.into(), addr, raft_id: 0 })
         });
-        let known = known.collect::<Result<Vec<_>>>()?;
+        let addresses = addresses.collect::<Result<Vec<_>>>()?;
         let mut managers = self.managers.lock().unwrap_or_else(PoisonError::into_inner);
-        (managers.addresses, managers.leader_id, managers.rejection_reason) = (known, None, None);
+        (managers.addresses, managers.leader_id, managers.rejection_reason) = (addresses, None, None);
         drop(managers);
         self.reconnect_signal.notify_one();
         Ok(())
@@ -599,17 +600,17 @@ pub fn parse_manager_addr(text: &str) -> Result<SocketAddr> {
 
 /// The tasks that have containers. A group counts as prepared until it is adopted.
 fn observe_tasks(executor: &Executor) -> BTreeMap<TaskId, Observation> {
-    let mut found = BTreeMap::new();
+    let mut observations = BTreeMap::new();
     for container in executor.list() {
         let Ok(ContainerId { task, index }) = container.id.parse() else { continue };
         // The list is sorted, and the first container exists only if all others do.
-        found.entry(task).or_insert_with(|| match index {
+        observations.entry(task).or_insert_with(|| match index {
             0 if is_in_group(&container) => Observation::Prepared,
             0 => observe_container(executor, &container),
             _ => Observation::Preparing(String::new()),
         });
     }
-    found
+    observations
 }
 
 /// Logs a failed start, and gives it the exit code that a shell would use: 127 for a missing program, 126 for one that

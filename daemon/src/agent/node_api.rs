@@ -122,10 +122,10 @@ impl pb::agent_server::Agent for NodeApi {
     async fn ask(&self, request: Request<pb::TaskActionRequest>) -> Reply<pb::TaskActionResponse> {
         let (namespace, query) = (image_namespace::of(&request), request.into_inner());
         let id = container_id_for_task(&query.task)?;
-        let what = query.what();
+        let kind = query.what();
         let mut response = pb::TaskActionResponse { task_id: query.task, ..Default::default() };
         let to_status = |error: ExecutorError| Status::failed_precondition(error.to_string());
-        match what {
+        match kind {
             What::Unspecified if query.what != 0 => {
                 return Err(Status::unimplemented(
                     "this node runs a different version that does not support this operation",
@@ -168,7 +168,7 @@ impl pb::agent_server::Agent for NodeApi {
         let record = |action, attributes: &[(&str, &str)]| {
             self.host.activity.record_container_event(&self.host.executor, &id, action, attributes)
         };
-        match what {
+        match kind {
             What::Pause => record("pause", &[]),
             What::Unpause => record("unpause", &[]),
             What::Stop => record("stop", &[]),
@@ -214,9 +214,9 @@ impl pb::agent_server::Agent for NodeApi {
         let is_local =
             |kind: &ProblemKind| kind.peer().is_none() && *kind != ProblemKind::DataThreadRestarted;
         let problems = self.overlay.problems().await.into_iter().filter(|problem| is_local(&problem.kind));
-        let troubles =
+        let messages =
             problems.map(|problem| format!("{}\nhelp: {}", problem.message, problem.fix)).collect();
-        Ok(Response::new(pb::PeersResponse { at_ms, peers, restarts, problems: troubles }))
+        Ok(Response::new(pb::PeersResponse { at_ms, peers, restarts, problems: messages }))
     }
 
     async fn throughput(&self, request: Request<pb::ThroughputRequest>) -> Reply<pb::ThroughputResponse> {
@@ -240,11 +240,11 @@ impl pb::agent_server::Agent for NodeApi {
         let name = request.into_inner().name;
         let found = crate::background::spawn_blocking(move || images.find_stored_image(&name)).await;
         let found = found.map_err(|_| Status::internal("the image store panicked"))?;
-        let response = found.map(|known| pb::FindImageResponse {
-            digest: known.digest.to_string(),
-            os: known.os,
-            architecture: known.architecture,
-            by_service: known.by_service,
+        let response = found.map(|stored| pb::FindImageResponse {
+            digest: stored.digest.to_string(),
+            os: stored.os,
+            architecture: stored.architecture,
+            by_service: stored.by_service,
         });
         Ok(Response::new(response.unwrap_or_default()))
     }

@@ -21,31 +21,31 @@ impl PayloadStore {
     /// Opens the payload store in the run directory. Payloads from a previous daemon stay until the next assignment.
     pub fn new(run_dir: &Path) -> Self {
         let directory = MemoryDirectory::new(run_dir.join("payloads"));
-        let mut held = BTreeSet::new();
+        let mut stored_ids = BTreeSet::new();
         for name in directory.list_names().unwrap_or_default() {
             match name.parse::<PayloadId>() {
                 Ok(id) => {
-                    held.insert(id);
+                    stored_ids.insert(id);
                 }
                 // A previous daemon received only part of this payload.
                 Err(_) => remove(&directory, &name),
             }
         }
-        Self { directory, stored_ids: Mutex::new(held) }
+        Self { directory, stored_ids: Mutex::new(stored_ids) }
     }
 
     /// Stores the next chunk of a payload. A restored cluster may reuse an ID, so the latest data wins.
     pub fn put(&self, chunk: &pb::PayloadChunk) -> Result<()> {
         let id: PayloadId = chunk.payload.parse()?;
         let new = partial_file_name(id);
-        let mut held = self.lock_stored_ids();
+        let mut stored_ids = self.lock_stored_ids();
         let written = match chunk.continued {
             true => self.directory.append(&new, &chunk.bytes),
             false => self.directory.write(&new, &chunk.bytes, FileOwnership::ROOT_ONLY),
         };
         written.context("cannot store a payload in memory")?;
         // Track even a partial payload, so that `retain` can remove it.
-        held.insert(id);
+        stored_ids.insert(id);
         if !chunk.more {
             std::fs::rename(self.directory.path(new), self.directory.path(id.to_string()))?;
         }
@@ -65,11 +65,11 @@ impl PayloadStore {
     }
 
     /// Opens payloads, each with a description for errors.
-    pub fn open(&self, all: impl Iterator<Item = (PayloadId, String)>) -> Result<OpenPayloads> {
+    pub fn open(&self, payloads: impl Iterator<Item = (PayloadId, String)>) -> Result<OpenPayloads> {
         let mut opened = BTreeMap::new();
-        for (id, what) in all {
+        for (id, description) in payloads {
             let file = File::open(self.directory.path(id.to_string()));
-            opened.insert(id, file.with_context(|| format!("this node has not received {what}"))?);
+            opened.insert(id, file.with_context(|| format!("this node has not received {description}"))?);
         }
         Ok(OpenPayloads(opened))
     }

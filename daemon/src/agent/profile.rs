@@ -31,11 +31,12 @@ pub fn apply(profile: &RuntimeOptions, node: IpAddr, resolv_conf: &str, request:
         inherit_dns(&mut request.options.dns, resolv_conf);
     }
     if profile.privileged {
-        let own = &mut request.options;
-        (own.cap_add, own.cap_drop, own.new_privileges) = (vec!["ALL".into()], Vec::new(), true);
-        own.seccomp = Seccomp::Unconfined;
-        if own.apparmor.is_empty() {
-            own.apparmor = RuntimeOptions::UNCONFINED.into();
+        let request_options = &mut request.options;
+        (request_options.cap_add, request_options.cap_drop, request_options.new_privileges) =
+            (vec!["ALL".into()], Vec::new(), true);
+        request_options.seccomp = Seccomp::Unconfined;
+        if request_options.apparmor.is_empty() {
+            request_options.apparmor = RuntimeOptions::UNCONFINED.into();
         }
     }
     request.mounts.extend(profile.scratch.iter().cloned().map(executor::Mount::Scratch));
@@ -132,18 +133,18 @@ pub fn journal_fields(task: &AssignedTask, spec: &ContainerSpec, id: &str) -> Ve
 /// If the limits refer to a device that does not exist on this node.
 pub fn resource_limits(resources: &TaskResources) -> Result<Limits> {
     let (limits, bounds) = (&resources.limits, &resources.bounds);
-    let some = |amount: u64| Some(amount).filter(|amount| *amount > 0);
+    let nonzero = |amount: u64| Some(amount).filter(|amount| *amount > 0);
     let io = bounds.io.iter().map(|bound| {
         let (_, major, minor) = device_numbers(Path::new(&bound.device)).with_context(|| {
             format!("cannot apply the I/O limit for device {} on this node", bound.device)
         })?;
-        Ok(IoLimit { major, minor, read_bps: some(bound.read_bps), write_bps: some(bound.write_bps) })
+        Ok(IoLimit { major, minor, read_bps: nonzero(bound.read_bps), write_bps: nonzero(bound.write_bps) })
     });
     Ok(Limits {
-        nano_cpus: some(limits.nano_cpus),
+        nano_cpus: nonzero(limits.nano_cpus),
         cpu_weight: None,
-        memory_bytes: some(limits.memory_bytes),
-        pids: some(
+        memory_bytes: nonzero(limits.memory_bytes),
+        pids: nonzero(
             bounds
                 .pids
                 .unwrap_or_else(|| default_pids_limit(crate::machine_load::process_limit_and_count().0)),

@@ -80,8 +80,8 @@ impl Outbox {
     /// Replaces the closed ports of all tasks, and queues a report for each affected task.
     pub fn set_closed_ports(&self, closed: BTreeMap<TaskId, Vec<u32>>) {
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
-        let former = std::mem::replace(&mut reports.closed_ports, closed.clone());
-        for task in former.into_keys().chain(closed.into_keys()) {
+        let previous = std::mem::replace(&mut reports.closed_ports, closed.clone());
+        for task in previous.into_keys().chain(closed.into_keys()) {
             if let Some(report) = reports.latest.get(&task).cloned() {
                 self.queue_report(&mut reports, task, report);
             }
@@ -105,10 +105,10 @@ impl Outbox {
     }
 
     /// Drops the reports of tasks that the managers have deleted.
-    pub fn retain_reports(&self, known: impl Fn(&TaskId) -> bool) {
+    pub fn retain_reports(&self, is_known: impl Fn(&TaskId) -> bool) {
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
-        reports.latest.retain(|task, _| known(task));
-        reports.unsent.retain(|task| known(task));
+        reports.latest.retain(|task, _| is_known(task));
+        reports.unsent.retain(|task| is_known(task));
     }
 
     /// Queues an acknowledgment of the table with this generation.
@@ -124,8 +124,8 @@ impl Outbox {
     }
 
     /// Queues the node's certificate and trusted roots, after a change or on request.
-    pub fn queue_certificate_report(&self, papers: pb::Papers) {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner).certificate_report = Some(papers);
+    pub fn queue_certificate_report(&self, report: pb::Papers) {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner).certificate_report = Some(report);
         self.update.notify_one();
     }
 
@@ -181,9 +181,9 @@ impl Outbox {
             unsent.iter().filter_map(|task| reports.latest.get(task).cloned()).collect();
         let task_reports =
             (!task_reports.is_empty()).then_some(Up::Reports(pb::TaskReports { reports: task_reports }));
-        let taken = reports.pending_table_ack.take().map(Up::Taken);
+        let table_ack = reports.pending_table_ack.take().map(Up::Taken);
         let missed = reports.pending_resync.take().map(Up::Missed);
-        let papers = reports.certificate_report.take().map(Up::Papers);
+        let certificate_report = reports.certificate_report.take().map(Up::Papers);
         // Volumes go first, because a client that sees a running task may look for its volumes.
         let volumes = reports.volumes.as_mut().and_then(|(names, was_sent)| {
             let is_unsent = !std::mem::replace(was_sent, true);
@@ -193,7 +193,10 @@ impl Outbox {
             (!std::mem::replace(is_sent, true)).then(|| Up::Host(report.clone()))
         });
         let (load, wake) = (reports.load.take().map(Up::Load), reports.wake.take().map(Up::Wake));
-        [volumes, host, task_reports, taken, missed, papers, load, wake].into_iter().flatten().collect()
+        [volumes, host, task_reports, table_ack, missed, certificate_report, load, wake]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 }
 
@@ -217,8 +220,9 @@ pub struct KnownManagers {
 impl KnownManagers {
     /// Whether all managers other than this node have untrusted certificates.
     pub fn are_all_untrusted(&self, this: &str) -> bool {
-        let mut others = self.addresses.iter().filter(|manager| manager.node != this).peekable();
-        others.peek().is_some() && others.all(|manager| self.untrusted.contains(&manager.node))
+        let mut other_managers = self.addresses.iter().filter(|manager| manager.node != this).peekable();
+        other_managers.peek().is_some()
+            && other_managers.all(|manager| self.untrusted.contains(&manager.node))
     }
 
     /// Picks the manager to connect to: the leader if known, otherwise round robin. The manager that just `failed` is
@@ -292,18 +296,18 @@ impl Session {
                     () = tokio::time::sleep(RECONNECT_BACKOFF.end) => continue,
                 }
             };
-            let began = Instant::now();
-            let ended = tokio::select! {
+            let started_at = Instant::now();
+            let outcome = tokio::select! {
                 () = stop.cancelled() => return,
                 () = self.reconnect_signal.notified() => {
                     (connect_timeout, backoff) = (CONNECT_TIMEOUT.start, RECONNECT_BACKOFF.start);
                     continue;
                 }
-                ended = self.run_session(&manager, connect_timeout.max(timing.connect_timeout()), &mut timing) => ended,
+                outcome = self.run_session(&manager, connect_timeout.max(timing.connect_timeout()), &mut timing) => outcome,
             };
-            self.record_attempt(&manager.node, &ended);
-            let held = began.elapsed() > LEADER_TIMEOUT.start;
-            match ended {
+            self.record_attempt(&manager.node, &outcome);
+            let was_stable = started_at.elapsed() > LEADER_TIMEOUT.start;
+            match outcome {
                 Ok(SessionOutcome::Final) => return,
                 Ok(SessionOutcome::Outdated) => tokio::select! {
                     () = stop.cancelled() => return,
@@ -327,19 +331,19 @@ impl Session {
                 Ok(SessionOutcome::Superseded(_)) => tracing::info!("session replaced by a newer one"),
                 Err(error) => {
                     tracing::info!(manager = %manager.addr, error = format!("{error:#}"), "session ended");
-                    timing.record_failure(began.elapsed());
+                    timing.record_failure(started_at.elapsed());
                     self.forget_leader(&manager.node);
                     failed = Some((manager.node, Instant::now()));
                     connect_timeout = (connect_timeout * 2).min(CONNECT_TIMEOUT.end);
                 }
             }
-            if held {
+            if was_stable {
                 (connect_timeout, backoff) = (CONNECT_TIMEOUT.start, RECONNECT_BACKOFF.start);
             }
             let jitter = timing.jitter(rswarm_proto::secret::random_bytes::<1>()[0]);
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(backoff.saturating_sub(began.elapsed()) + jitter) => {}
+                () = tokio::time::sleep(backoff.saturating_sub(started_at.elapsed()) + jitter) => {}
             }
             backoff = (backoff * 2).min(RECONNECT_BACKOFF.end);
             if self.lock_managers().leader_id.is_some() {
@@ -359,14 +363,14 @@ impl Session {
         }
     }
 
-    fn record_attempt(&self, node: &str, ended: &Result<SessionOutcome>) {
+    fn record_attempt(&self, node: &str, outcome: &Result<SessionOutcome>) {
         let mut managers = self.lock_managers();
-        let (responded, untrusted) = (ended.is_ok(), ended.as_ref().is_err_and(is_untrusted));
+        let (responded, untrusted) = (outcome.is_ok(), outcome.as_ref().is_err_and(is_untrusted));
         match untrusted {
             true => managers.untrusted.insert(node.to_owned()),
             false => managers.untrusted.remove(node),
         };
-        let status = ended.as_ref().err().and_then(|error| error.downcast_ref::<tonic::Status>());
+        let status = outcome.as_ref().err().and_then(|error| error.downcast_ref::<tonic::Status>());
         if let Some(status) = status.filter(|status| REJECTION_CODES.contains(&status.code())) {
             managers.rejection_reason = Some(status.message().to_owned());
         }
@@ -381,18 +385,21 @@ impl Session {
         timing: &mut SessionTiming,
     ) -> Result<SessionOutcome> {
         let channel = self.dialer.channel(&manager.node, &manager.addr, Purpose::Calls)?;
-        let (up, messages) = mpsc::channel(64);
+        let (outgoing_tx, messages) = mpsc::channel(64);
         let mut member_status = self.member_status.clone();
         let member_id = *member_status.borrow_and_update();
         let hello = self.hello_message(member_id).await;
-        up.send(pb::FromNode { what: Some(hello) }).await.context("cannot queue the hello message")?;
+        outgoing_tx
+            .send(pb::FromNode { what: Some(hello) })
+            .await
+            .context("cannot queue the hello message")?;
         let mut client = DispatcherClient::new(channel).max_decoding_message_size(64 << 20);
         let opened = tokio::time::timeout(connect_timeout, client.session(ReceiverStream::new(messages)));
         let mut down = opened.await.context("the manager is not responding")??.into_inner();
 
         self.outbox.mark_all_unsent();
-        let mut pause = HEARTBEAT_INTERVAL;
-        let mut beat = heartbeat_timer(pause, Instant::now());
+        let mut interval = HEARTBEAT_INTERVAL;
+        let mut ticker = heartbeat_timer(interval, Instant::now());
         let mut sequence = 0;
         // The sequence numbers and times of heartbeats that no leader has confirmed yet.
         let mut unconfirmed: VecDeque<(u64, Timestamp)> = VecDeque::new();
@@ -402,9 +409,9 @@ impl Session {
             // Handle incoming messages first, so that replies are batched.
             tokio::select! {
                 biased;
-                due = beat.tick() => {
+                due = ticker.tick() => {
                     // If this node has stalled, the leader's messages may be waiting unread.
-                    let was_stalled = due.elapsed() > pause && !std::mem::replace(&mut is_excused, true);
+                    let was_stalled = due.elapsed() > interval && !std::mem::replace(&mut is_excused, true);
                     if last.elapsed() > timing.leader_timeout() && !was_stalled {
                         timing.record_gap(last.elapsed());
                         bail!("no response from the leader for {} ms", last.elapsed().as_millis());
@@ -416,12 +423,12 @@ impl Session {
                     }
                     last_heartbeat = Instant::now();
                     let heartbeat = Up::Heartbeat(pb::Heartbeat { sequence, wall_ms: crate::clock::now().0 });
-                    up.try_send(pb::FromNode { what: Some(heartbeat) }).context("the connection is stalled")?;
+                    outgoing_tx.try_send(pb::FromNode { what: Some(heartbeat) }).context("the connection is stalled")?;
                 }
                 Ok(()) = member_status.changed() => {
                     let member_id = *member_status.borrow_and_update();
                     let hello = self.hello_message(member_id).await;
-                    up.send(pb::FromNode { what: Some(hello) }).await.context("the leader closed the connection")?;
+                    outgoing_tx.send(pb::FromNode { what: Some(hello) }).await.context("the leader closed the connection")?;
                 }
                 message = down.message() => {
                     timing.record_gap(last.elapsed());
@@ -436,9 +443,9 @@ impl Session {
                             crate::clock::note_cluster_time(reply.now_ms);
                             crate::clock::remember_wall_time(reply.wall_ms);
                             let requested = timing.record_reply(Duration::from_millis(reply.pause_ms.into()));
-                            if requested != pause {
-                                pause = requested;
-                                beat = heartbeat_timer(pause, last + pause);
+                            if requested != interval {
+                                interval = requested;
+                                ticker = heartbeat_timer(interval, last + interval);
                             }
                             let sent = unconfirmed.iter().take_while(|(number, _)| *number <= reply.confirmed);
                             if let Some((_, sent_at)) = sent.last().copied() {
@@ -458,9 +465,9 @@ impl Session {
                 }
                 () = self.outbox.update.notified() => {
                     for what in self.outbox.take() {
-                        up.send(pb::FromNode { what: Some(what) }).await.context("the leader closed the connection")?;
+                        outgoing_tx.send(pb::FromNode { what: Some(what) }).await.context("the leader closed the connection")?;
                         if last_heartbeat.elapsed() < HEARTBEAT_DELAY_MAX {
-                            beat.reset();
+                            ticker.reset();
                         }
                     }
                 }
@@ -481,8 +488,8 @@ impl Session {
         })
     }
 
-    async fn take(&self, what: Down) -> Result<()> {
-        let incoming = match what {
+    async fn take(&self, message: Down) -> Result<()> {
+        let incoming = match message {
             Down::Assignment(assignment) => SessionMessage::Assignment(assignment),
             Down::Difference(difference) => SessionMessage::Difference(difference),
             Down::Table(table) => SessionMessage::Table(table),
@@ -493,9 +500,12 @@ impl Session {
                 return Ok(());
             }
             Down::Managers(list) => {
-                let (theirs, ours) = (ClusterEpoch(list.epoch), self.member_status.borrow().epoch);
-                if theirs.precedes(ours) {
-                    bail!("the manager belongs to cluster epoch {theirs}, but the current epoch is {ours}");
+                let (remote_epoch, local_epoch) =
+                    (ClusterEpoch(list.epoch), self.member_status.borrow().epoch);
+                if remote_epoch.precedes(local_epoch) {
+                    bail!(
+                        "the manager belongs to cluster epoch {remote_epoch}, but the current epoch is {local_epoch}"
+                    );
                 }
                 let known: Vec<ManagerAddr> = list.managers.iter().map(Into::into).collect();
                 // Only the leader assigns a role, and knows the most recently committed addresses.
@@ -506,9 +516,9 @@ impl Session {
                 }
                 let mut managers = self.lock_managers();
                 managers.leader_id = Some(list.leader_id.clone()).filter(|leader| !leader.is_empty());
-                let behind = list.managers.iter().filter(|manager| manager.behind_since_ms != 0);
+                let lagging = list.managers.iter().filter(|manager| manager.behind_since_ms != 0);
                 managers.lagging_since =
-                    behind.map(|manager| (manager.node_id.clone(), manager.behind_since_ms)).collect();
+                    lagging.map(|manager| (manager.node_id.clone(), manager.behind_since_ms)).collect();
                 if !known.is_empty() {
                     managers.addresses = known;
                 }
@@ -520,19 +530,19 @@ impl Session {
         self.message_tx.send(incoming).await.context("the agent has stopped")
     }
 
-    async fn handle_rejection(&self, refusal: pb::Rejection) -> Result<SessionOutcome> {
+    async fn handle_rejection(&self, rejection: pb::Rejection) -> Result<SessionOutcome> {
         use pb::rejection::Reason;
-        match refusal.reason() {
+        match rejection.reason() {
             Reason::NotLeader | Reason::Unspecified => Ok(SessionOutcome::NotLeader),
             Reason::Outdated => {
-                let by = ClusterEpoch(refusal.epoch);
+                let by = ClusterEpoch(rejection.epoch);
                 tracing::error!(epoch = %by, "the cluster was re-created without this manager");
                 let _ = self.message_tx.send(SessionMessage::Outdated(by)).await;
                 Ok(SessionOutcome::Outdated)
             }
-            Reason::Superseded => Ok(SessionOutcome::Superseded(refusal.message)),
+            Reason::Superseded => Ok(SessionOutcome::Superseded(rejection.message)),
             Reason::Removed => {
-                self.report_fatal_rejection(true, refusal.message).await;
+                self.report_fatal_rejection(true, rejection.message).await;
                 Ok(SessionOutcome::Final)
             }
         }
@@ -579,8 +589,8 @@ enum SessionOutcome {
     Final,
 }
 
-fn heartbeat_timer(pause: Duration, first: Instant) -> tokio::time::Interval {
-    let mut heartbeat_timer = tokio::time::interval_at(first.into(), pause);
+fn heartbeat_timer(period: Duration, first: Instant) -> tokio::time::Interval {
+    let mut heartbeat_timer = tokio::time::interval_at(first.into(), period);
     heartbeat_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     heartbeat_timer
 }

@@ -18,7 +18,7 @@ pub(super) fn remove(
 ) -> Result<pb::RemoveVolumesResponse, Error> {
     let mut response = pb::RemoveVolumesResponse::default();
     for volume in volumes.list()? {
-        if volume.spec.labels.get(OWNER_LABEL).is_none_or(|of| sibling(&volume.name, of) != *owner)
+        if volume.spec.labels.get(OWNER_LABEL).is_none_or(|label| sibling(&volume.name, label) != *owner)
             || external.contains(&volume.name)
         {
             continue;
@@ -38,7 +38,7 @@ pub(super) fn remove(
             volumes
                 .stale_labels(&copy.name, copy.generation)
                 .get(OWNER_LABEL)
-                .is_some_and(|of| sibling(&copy.name, of) == *owner)
+                .is_some_and(|label| sibling(&copy.name, label) == *owner)
         };
         if copy.location == CopyLocation::Stale
             && !needed.contains(&copy.name)

@@ -56,10 +56,10 @@ impl Agent {
         let drain_timeout = if has_leader { DRAIN_TIMEOUT } else { Duration::ZERO };
         let plan = load_plan(&self.run_dir).await;
         let limit = plan.max_duration(running_tasks(&self.executor), drain_timeout + KILL_TIMEOUT);
-        let (sender, done) = oneshot::channel();
+        let (sender, done_rx) = oneshot::channel();
         let evicted = async {
             self.shutdown_tx.send(EvictionRequest { drain_timeout, done_tx: Some(sender) }).await.ok()?;
-            done.await.ok()
+            done_rx.await.ok()
         };
         if !matches!(timeout(limit.saturating_add(KILL_TIMEOUT), evicted).await, Ok(Some(()))) {
             tracing::warn!("not all tasks have stopped in time");
@@ -102,10 +102,10 @@ impl AgentLoop {
 
     pub(super) fn report_shutdown(&mut self) {
         if self.worker.has_shut_down()
-            && let Some(done) = self.shutdown.as_mut().and_then(|request| request.done_tx.take())
+            && let Some(done_tx) = self.shutdown.as_mut().and_then(|request| request.done_tx.take())
         {
             // The requester may have timed out.
-            let _ = done.send(());
+            let _ = done_tx.send(());
         }
     }
 
@@ -141,10 +141,10 @@ impl AgentLoop {
 /// If a container survives SIGKILL. The others are stopped nevertheless.
 pub async fn stop_containers(executor: &Executor, run_dir: &Path) -> Result<()> {
     let plan = load_plan(run_dir).await;
-    let (mut left, mut signaled) = (running_tasks(executor), BTreeSet::new());
+    let (mut remaining, mut signaled) = (running_tasks(executor), BTreeSet::new());
     let (mut stops, mut errors) = (FuturesUnordered::new(), Vec::new());
     loop {
-        for task in plan.stoppable_tasks(&left).into_iter().filter(|task| signaled.insert(*task)) {
+        for task in plan.stoppable_tasks(&remaining).into_iter().filter(|task| signaled.insert(*task)) {
             let grace = plan.grace_period(task);
             stops.push(async move {
                 mark_evicted(executor, task).await;
@@ -152,7 +152,7 @@ pub async fn stop_containers(executor: &Executor, run_dir: &Path) -> Result<()> 
             });
         }
         let Some((task, result)) = stops.next().await else { break };
-        left.remove(&task);
+        remaining.remove(&task);
         errors.extend(result.err().map(|error| error.to_string()));
     }
     ensure!(errors.is_empty(), "cannot stop all containers: {}", errors.join("; "));
@@ -163,11 +163,12 @@ pub async fn stop_containers(executor: &Executor, run_dir: &Path) -> Result<()> 
 async fn stop_in_stages(executor: &Executor, task: TaskId, grace: Duration) -> Result<(), executor::Error> {
     let stages =
         super::group_store::task_layout(executor, task).map_or_else(|| vec![vec![0]], |it| it.start_stages());
-    let (began, mut results) = (std::time::Instant::now(), Vec::new());
+    let (started_at, mut results) = (std::time::Instant::now(), Vec::new());
     for stage in stages.into_iter().rev() {
-        let left = grace.saturating_sub(began.elapsed());
-        let stop =
-            |index| async move { executor.stop(&task.container(index).to_string(), left).await.map(drop) };
+        let remaining = grace.saturating_sub(started_at.elapsed());
+        let stop = |index| async move {
+            executor.stop(&task.container(index).to_string(), remaining).await.map(drop)
+        };
         results.extend(futures_util::future::join_all(stage.into_iter().map(stop)).await);
     }
     results.into_iter().collect()

@@ -95,8 +95,8 @@ async fn write(
     let (mut consumed, mut acknowledged) = (0, 0);
     while let Some(chunk) = chunks.recv().await {
         let InputChunk::Data(bytes, credit) = chunk else {
-            let fed = stdin.take().is_some();
-            if let (InputTarget::First, true) = (target, fed)
+            let was_open = stdin.take().is_some();
+            if let (InputTarget::First, true) = (target, was_open)
                 && let Err(error) = executor.close_stdin(id).await
             {
                 tracing::debug!(%error, "cannot close the container's stdin");

@@ -18,19 +18,20 @@ pub fn to_overlay_table(
     table: &cluster_table::EndpointTable,
     targets: &TargetPorts,
     generation: u64,
-    me: NodeId,
+    local_node: NodeId,
     my_addr: SocketAddr,
 ) -> overlay::Table {
-    let mut nodes = vec![overlay::Node { id: to_overlay_node_id(me), underlay: my_addr }];
+    let mut nodes = vec![overlay::Node { id: to_overlay_node_id(local_node), underlay: my_addr }];
     for (id, addr) in &table.peers {
         match addr.parse() {
             Ok(underlay) => nodes.push(overlay::Node { id: to_overlay_node_id(*id), underlay }),
             Err(_) => tracing::warn!(node = %id, addr, "invalid node address"),
         }
     }
-    let is_routable =
-        |id: &NodeId| *id == me || table.peers.get(id).is_some_and(|addr| addr.parse::<SocketAddr>().is_ok());
-    let numbers: BTreeMap<NetworkId, overlay::NetworkId> = table
+    let is_routable = |id: &NodeId| {
+        *id == local_node || table.peers.get(id).is_some_and(|addr| addr.parse::<SocketAddr>().is_ok())
+    };
+    let overlay_ids: BTreeMap<NetworkId, overlay::NetworkId> = table
         .networks
         .values()
         .filter_map(|entry| Some((entry.network.id, overlay::NetworkId::new(entry.network.vni)?)))
@@ -40,7 +41,7 @@ pub fn to_overlay_table(
     let mut endpoints = Vec::new();
     let mut services = Vec::new();
     for (id, entry) in &table.networks {
-        let Some(number) = numbers.get(id).copied() else { continue };
+        let Some(number) = overlay_ids.get(id).copied() else { continue };
         networks.push(overlay::Network {
             id: number,
             name: entry.network.name.clone(),
@@ -72,14 +73,14 @@ pub fn to_overlay_table(
             service_names.insert(service.service, service.name.as_str().into());
             // The container ports to which the routes of a frontend lead.
             let pooled_ports = |endpoint: &NamedEndpoint| {
-                let mut found = Vec::new();
+                let mut backend_ports = Vec::new();
                 for (_, frontend, ports) in frontends.iter().filter(|it| same_namespace(it.0, &service.name))
                 {
-                    found.extend(
+                    backend_ports.extend(
                         ports.iter().filter_map(|it| endpoint.backend_port(frontend, *it, Protocol::Tcp)),
                     );
                 }
-                found
+                backend_ports
             };
             let mut route_ports = targets.get(&service.service).cloned().unwrap_or_default();
             route_ports.extend(service.named.iter().flat_map(|it| pooled_ports(&it.endpoint)));

@@ -61,12 +61,12 @@ impl TableCache {
         let Some((table, generation)) = self.unsaved_table.take() else { return };
         let path = self.path.clone();
         self.write_task = Some(crate::background::spawn_blocking(move || {
-            let began = Instant::now();
+            let started_at = Instant::now();
             let message = pb::Table { generation, ..(&table).into() };
             if let Err(error) = write_without_sync(&path, &message.encode_to_vec()) {
                 tracing::warn!(error = format!("{error:#}"), "cannot cache the overlay table");
             }
-            began.elapsed()
+            started_at.elapsed()
         }));
     }
 
@@ -79,15 +79,15 @@ impl TableCache {
 
     async fn wait_for_write(&mut self) {
         let Some(writing) = &mut self.write_task else { return };
-        let took = writing.await.unwrap_or(WRITE_DELAY_MAX);
+        let elapsed = writing.await.unwrap_or(WRITE_DELAY_MAX);
         self.write_task = None;
-        self.next_write_at = Instant::now() + write_delay(took);
+        self.next_write_at = Instant::now() + write_delay(elapsed);
     }
 }
 
-/// The delay after a write of duration `took`.
-fn write_delay(took: Duration) -> Duration {
-    (took * WRITE_DELAY_FACTOR).min(WRITE_DELAY_MAX)
+/// The delay after a write of duration `elapsed`.
+fn write_delay(elapsed: Duration) -> Duration {
+    (elapsed * WRITE_DELAY_FACTOR).min(WRITE_DELAY_MAX)
 }
 
 #[cfg(test)]

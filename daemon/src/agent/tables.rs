@@ -128,8 +128,8 @@ impl TableManager {
     /// Applies the last received table to the overlay, if that has not happened yet. Only an applied table is
     /// confirmed and cached.
     pub(super) async fn apply_pending(&mut self, overlay: &impl TableSink) {
-        let Some(PendingTable { generation, full_table: whole }) = self.pending_table.take() else { return };
-        let table = whole.unwrap_or_else(|| self.replica.table_for_node(self.node));
+        let Some(PendingTable { generation, full_table }) = self.pending_table.take() else { return };
+        let table = full_table.unwrap_or_else(|| self.replica.table_for_node(self.node));
         if self.apply(&table, generation, overlay).await {
             self.pending_ack.begin(generation, &self.route_sender);
             self.cache.queue_write(table, generation);
@@ -193,7 +193,7 @@ fn published_ports(table: &EndpointTable) -> PublishedPorts {
         proxy_protocol: port.proxy_protocol,
         host_ip: port.host_ip,
     };
-    table.ports.iter().map(|of| (of.service, port(of))).collect()
+    table.ports.iter().map(|entry| (entry.service, port(entry))).collect()
 }
 
 #[cfg(test)]

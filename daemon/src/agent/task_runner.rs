@@ -113,23 +113,25 @@ impl TaskRunner {
 
     async fn create_container(
         &self,
-        whole: &AssignedTask,
+        assigned_task: &AssignedTask,
         index: usize,
         attachments: NetworkAddresses,
         payloads: &super::payloads::OpenPayloads,
         progress: ProgressCallback<'_>,
     ) -> Result<()> {
-        let (id, sandbox) = (whole.id.container(index).to_string(), whole.id.to_string());
-        let task = &*whole.for_container(index);
+        let (id, sandbox) = (assigned_task.id.container(index).to_string(), assigned_task.id.to_string());
+        let task = &*assigned_task.for_container(index);
         let spec = &task.spec.containers[0];
-        let wanted = MoveImage {
+        let image_request = MoveImage {
             image: spec.image.clone(),
             digest: spec.image_digest.clone(),
             uses_private_images: spec.uses_private_images,
             registry_credential: task.registry_credential,
         };
-        let image =
-            self.pull(&task.service_name, &wanted).await.map_err(|error| PullError(format!("{error:#}")))?;
+        let image = self
+            .pull(&task.service_name, &image_request)
+            .await
+            .map_err(|error| PullError(format!("{error:#}")))?;
         let (store, holder, held) = (self.images.clone(), image_lease_holder(&id), image.clone());
         let (config, lower) = run_blocking(move || {
             store.acquire_lease(&holder, &held)?;
@@ -140,7 +142,7 @@ impl TaskRunner {
         if spec.role != ContainerRole::Init {
             labels.extend(super::health::labels(spec, &config));
         }
-        labels.extend(group_store::layout_label(&whole.spec));
+        labels.extend(group_store::layout_label(&assigned_task.spec));
         labels.extend([super::route_ports::exposed_port_label(&config.exposed_ports)]);
         labels.insert(CREATED_LABEL.to_owned(), crate::clock::now().0.to_string());
         let servers = spec.options.dns.servers.iter().enumerate();
@@ -148,7 +150,7 @@ impl TaskRunner {
         labels.extend(task_sockets::labels(spec));
         let files = self.build_memory_files(task, payloads)?;
         let mut request = self.request(&id, task, spec, &config, lower)?;
-        request.sandbox = whole.spec.is_group().then(|| sandbox.clone());
+        request.sandbox = assigned_task.spec.is_group().then(|| sandbox.clone());
         let resolv_conf = tokio::fs::read_to_string("/etc/resolv.conf").await.unwrap_or_default();
         super::profile::apply(&spec.options, self.address, &resolv_conf, &mut request);
         request.limits = resolve_limits(task, progress).await?;
@@ -248,9 +250,11 @@ impl TaskRunner {
     }
 
     /// Updates one container. In a group, a container that is not running is updated when it starts.
-    pub(super) async fn update_container(&self, whole: &AssignedTask, index: usize) -> Result<()> {
-        let (id, task) = (whole.id.container(index).to_string(), &*whole.for_container(index));
-        if whole.spec.is_group() && !matches!(self.executor.inspect(&id)?.state, executor::State::Running(_))
+    pub(super) async fn update_container(&self, assigned_task: &AssignedTask, index: usize) -> Result<()> {
+        let (id, task) =
+            (assigned_task.id.container(index).to_string(), &*assigned_task.for_container(index));
+        if assigned_task.spec.is_group()
+            && !matches!(self.executor.inspect(&id)?.state, executor::State::Running(_))
         {
             return Ok(());
         }
@@ -270,7 +274,7 @@ impl TaskRunner {
     /// running, returns the observation directly.
     pub(super) async fn stop_container(&self, id: ContainerId, grace: Duration) -> Option<Observation> {
         let (task, id) = (id.task, id.to_string());
-        let nothing = Some(Observation::Ended { exit_code: None, error: String::new() });
+        let unknown_exit = Some(Observation::Ended { exit_code: None, error: String::new() });
         let container = self.executor.inspect(&id);
         if let Ok(executor::Container { state: executor::State::Running(running), .. }) = container
             && !grace.is_zero()
@@ -286,19 +290,19 @@ impl TaskRunner {
                 self.event_log.record_container_event(&self.executor, &id, "stop", &[]);
                 None
             }
-            Ok(None) => nothing,
+            Ok(None) => unknown_exit,
             Err(executor::Error::Unknown(_)) => {
                 // An aborted preparation may have left a sandbox.
                 if let Err(error) = self.remove(task).await {
                     tracing::warn!(%task, error = format!("{error:#}"), "cannot clean up the task");
                 }
-                nothing
+                unknown_exit
             }
             Err(error) => {
                 tracing::warn!(%task, %error, "cannot stop the task; killing it");
                 match self.executor.kill(&id, nix::libc::SIGKILL).await {
                     Ok(()) => None,
-                    Err(_) => nothing,
+                    Err(_) => unknown_exit,
                 }
             }
         }
@@ -330,17 +334,17 @@ impl TaskRunner {
     }
 
     /// Removes the unused anonymous volumes of one container, or of all containers.
-    pub async fn remove_anonymous_volumes(&self, of: Option<String>) -> Result<()> {
+    pub async fn remove_anonymous_volumes(&self, container: Option<String>) -> Result<()> {
         let (volumes, executor) = (self.volumes.clone(), self.executor.clone());
         let in_use = move || executor.list().iter().flat_map(volume_reports::container_volumes).collect();
         let removed =
-            crate::background::spawn_blocking(move || volumes.remove_anonymous(of.as_deref(), in_use));
+            crate::background::spawn_blocking(move || volumes.remove_anonymous(container.as_deref(), in_use));
         Ok(removed.await.context("the volume store panicked")??)
     }
 
     /// Returns the image, pulling it if this machine does not have it yet. `user` names a service or a volume.
-    pub async fn pull(&self, user: &str, wanted: &MoveImage) -> Result<image::Image> {
-        let MoveImage { image, digest, uses_private_images, registry_credential } = wanted;
+    pub async fn pull(&self, user: &str, request: &MoveImage) -> Result<image::Image> {
+        let MoveImage { image, digest, uses_private_images, registry_credential } = request;
         let reference: Reference = image.parse().map_err(|error| anyhow!("{error}"))?;
         let reference = match digest {
             Some(digest) => reference.pinned_to(digest.parse().map_err(|error| anyhow!("{error}"))?),
@@ -419,9 +423,9 @@ impl TaskRunner {
         request: &mut ContainerRequest,
         progress: ProgressCallback<'_>,
     ) -> Result<()> {
-        let none =
+        let needs_no_devices =
             task.resource_claims.is_empty() && !spec.options.devices.iter().any(|device| device.is_cdi());
-        if none {
+        if needs_no_devices {
             return Ok(());
         }
         await_paths(self.cdi_spec_dirs.clone(), progress).await;
@@ -445,7 +449,7 @@ impl TaskRunner {
         let owner = if request.id == container_id(task.id) { "" } else { spec.name.as_str() };
         self.expand_subpaths(task, spec, request)?;
         let declared = image_volume_mounts(config, spec, request)?;
-        let (mut holds, is_restricted) = (Vec::new(), spec.options.restricts_volumes);
+        let (mut pins, is_restricted) = (Vec::new(), spec.options.restricts_volumes);
         for mount in spec.mounts.iter().chain(&declared) {
             let Mount::Volume { source, target, read_only, no_copy, spec, upload, .. } = mount else {
                 continue;
@@ -507,11 +511,11 @@ impl TaskRunner {
                         let new = (now, permit.as_ref().map_or(0, |permit| permit.generation));
                         volumes
                             .prepare_volume(&name, &spec, at, image, new)
-                            .map(|(path, hold)| (name, path, hold))
+                            .map(|(path, pin)| (name, path, pin))
                     }
                 }
             });
-            let (name, mut source, hold) = ready.await.context("the volume store panicked")??;
+            let (name, mut source, pin) = ready.await.context("the volume store panicked")??;
             if let Some(declared) = restricted {
                 let (volumes, name) = (self.volumes.clone(), name.clone());
                 let found = crate::background::spawn_blocking(move || volumes.get(&name));
@@ -528,13 +532,13 @@ impl TaskRunner {
             }
             let (target, readonly) = (target.clone(), *read_only);
             request.local_volumes.extend(is_local.then(|| (name.clone(), source.clone())));
-            request.labels.insert(format!("{}{:03}", volume::LABEL_PREFIX, holds.len()), name);
+            request.labels.insert(format!("{}{:03}", volume::LABEL_PREFIX, pins.len()), name);
             request.mounts.push(executor::Mount::Bind { source, target, readonly });
-            holds.push(hold);
+            pins.push(pin);
         }
         // Mount parents first, because a mount hides earlier mounts beneath its target.
         request.mounts.sort_by_key(|mount| Path::new(mount.target()).components().count());
-        Ok(holds)
+        Ok(pins)
     }
 
     /// The container's environment: first the image's variables, then those about the task and its devices,
@@ -553,7 +557,7 @@ impl TaskRunner {
             ("RSWARM_NODE", crate::machine::hostname()),
             ("RSWARM_NODE_ID", self.node.clone()),
         ];
-        let given = identity
+        let injected = identity
             .map(|(name, value)| (name.to_owned(), value))
             .into_iter()
             .chain(task.generic_resource_env());
@@ -564,11 +568,11 @@ impl TaskRunner {
             .env
             .iter()
             .cloned()
-            .chain(given.map(|(name, value)| format!("{name}={value}")))
+            .chain(injected.map(|(name, value)| format!("{name}={value}")))
             .chain(from_spec)
         {
             let name = line.split('=').next().unwrap_or_default();
-            env.retain(|known| known.split('=').next() != Some(name));
+            env.retain(|existing| existing.split('=').next() != Some(name));
             env.push(line);
         }
         env
@@ -614,8 +618,8 @@ pub fn parse_network_addresses(labels: &BTreeMap<String, String>) -> NetworkAddr
 /// The upstream DNS servers that the container uses instead of the node's own, from the container's
 /// labels.
 fn parse_dns_servers(labels: &BTreeMap<String, String>) -> Vec<IpAddr> {
-    let ours = labels.iter().filter(|(name, _)| name.starts_with(DNS_LABEL));
-    ours.filter_map(|(_, server)| server.parse().ok()).collect()
+    let dns_labels = labels.iter().filter(|(name, _)| name.starts_with(DNS_LABEL));
+    dns_labels.filter_map(|(_, server)| server.parse().ok()).collect()
 }
 
 fn build_attach_request(container: &str, networks: NetworkAddresses, servers: &[IpAddr]) -> AttachRequest {

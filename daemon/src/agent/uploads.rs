@@ -87,9 +87,9 @@ impl TaskRunner {
         self.fetch(upload, progress).await?;
         let (volumes, store) = (self.volumes.clone(), self.upload_fetcher.store().clone());
         // The merge continues if the task is removed, and the volume must not move meanwhile.
-        let (hold, name, upload) = (volumes.pin_volume(volume), volume.to_owned(), upload.clone());
+        let (pin, name, upload) = (volumes.pin_volume(volume), volume.to_owned(), upload.clone());
         let merged = spawn_blocking(move || {
-            let _hold = hold;
+            let _hold = pin;
             volumes.merge(&name, &store, &upload, crate::clock::now().0)
         });
         Ok(merged.await.context("the volume store panicked")??)

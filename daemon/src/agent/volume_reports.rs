@@ -23,8 +23,8 @@ pub(super) fn data_volumes(container: &Container) -> BTreeSet<String> {
 /// Records that a container with these volumes has started.
 pub(super) async fn mark_started(volumes: &Arc<VolumeStore>, names: BTreeSet<String>) {
     let volumes = volumes.clone();
-    let noted = crate::background::spawn_blocking(move || volumes.mark_started(&names)).await;
-    if let Ok(Err(error)) = noted {
+    let result = crate::background::spawn_blocking(move || volumes.mark_started(&names)).await;
+    if let Ok(Err(error)) = result {
         tracing::warn!(%error, "cannot record the use of a volume");
     }
 }

@@ -122,7 +122,7 @@ async fn receive_backup(
     key: BackupKey,
 ) -> Result<(BackupHeader, State)> {
     let (sender, chunks) = mpsc::channel(4);
-    let reading = crate::background::spawn_blocking(move || {
+    let reader_task = crate::background::spawn_blocking(move || {
         backup::read(&mut ChunkReader { chunks, current_chunk: Bytes::new() }, &key)
     });
     let feeding = async move {
@@ -134,9 +134,9 @@ async fn receive_backup(
         }
         Ok::<_, Status>(())
     };
-    let (fed, read) = tokio::join!(feeding, reading);
+    let (feed_result, read) = tokio::join!(feeding, reader_task);
     // Report a client disconnect in preference to the incomplete backup that it causes.
-    fed.map_err(|status| anyhow!("cannot receive the backup: {}", status.message()))?;
+    feed_result.map_err(|status| anyhow!("cannot receive the backup: {}", status.message()))?;
     read.context("the backup reader task failed")?
 }
 
@@ -158,7 +158,7 @@ impl Local {
         request: pb::RestoreSnapshotRequest,
     ) -> Stream<pb::RestoreSnapshotEvent> {
         use pb::restore_snapshot_event::What;
-        let event = |what| pb::RestoreSnapshotEvent { what: Some(what) };
+        let event = |payload| pb::RestoreSnapshotEvent { what: Some(payload) };
         let (sender, receiver) = mpsc::channel(16);
         let progress = sender.clone();
         let report = Arc::new(move |step| drop(progress.try_send(Ok(event(What::Progress(step))))));
@@ -171,8 +171,9 @@ impl Local {
                 }
             };
             let restored = self.restore_cluster(request.head.unwrap_or_default(), Box::pin(download)).await;
-            let _ =
-                sender.send(restored.map(|done| event(What::Done(done))).map_err(local::error_status)).await;
+            let _ = sender
+                .send(restored.map(|summary| event(What::Done(summary))).map_err(local::error_status))
+                .await;
         });
         stream_from_channel(receiver)
     }
@@ -251,13 +252,18 @@ impl Local {
             uses_wan_timeouts: host_services.config.uses_wan_timeouts,
             disk_key: identity.disk_key(),
         };
-        let me =
+        let local_member =
             rswarm_raft::Member { id: RaftId(member_id.0), addr: advertise.to_string(), node: node.clone() };
         let index = state.applied_index();
         let written = crate::background::spawn_blocking(move || {
-            rswarm_raft::create_from_backup(&location.config(), &me, index, cluster::freeze_state(state))
+            rswarm_raft::create_from_backup(
+                &location.config(),
+                &local_member,
+                index,
+                cluster::freeze_state(state),
+            )
         });
-        let begun = async {
+        let startup = async {
             written.await.context("the Raft log writer task failed")?.context("cannot write the Raft log")?;
             // From here on the cluster exists, even after a crash.
             identity.save(&state_dir)?;
@@ -265,7 +271,7 @@ impl Local {
             ensure!(member.log_loss_reason().is_none(), "the Raft log was written but cannot be read back");
             Ok(member)
         };
-        let member = begun.await.inspect_err(|_: &anyhow::Error| local::clean_up_membership(&state_dir))?;
+        let member = startup.await.inspect_err(|_: &anyhow::Error| local::clean_up_membership(&state_dir))?;
         self.daemon.set_membership(Membership::Active(member.clone()));
         local::session(&member).await.with_context(|| {
             format!("the cluster was restored, but did not respond within {} s", READY_TIMEOUT.as_secs())

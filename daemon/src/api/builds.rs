@@ -74,8 +74,8 @@ impl Builds for BuildService {
         let images = LocalCall::new(&self.daemon, &request)?.writable_images()?;
         if images.namespace().is_some() {
             let (images, name) = (images.clone(), request.get_ref().reference.clone());
-            let found = spawn_blocking(move || images.has_image(&name.parse()?)).await;
-            if !matches!(found, Ok(Ok(true))) {
+            let has_image = spawn_blocking(move || images.has_image(&name.parse()?)).await;
+            if !matches!(has_image, Ok(Ok(true))) {
                 return Err(Status::not_found(
                     "the namespace has no such image on this node: build it again",
                 ));

@@ -18,14 +18,14 @@ use tonic::{Request, Status};
 
 pub(super) fn list(state: &State) -> Result<pb::ListClusterVolumesResponse, Status> {
     has_level(state, level::VOLUME_OBJECTS).map_err(rejected)?;
-    let volumes = volumes::list_volumes(state).into_iter().map(|listed| {
-        let copies = listed.copies.iter().map(|(node, copy)| Copy {
+    let volumes = volumes::list_volumes(state).into_iter().map(|listing| {
+        let copies = listing.copies.iter().map(|(node, copy)| Copy {
             node: node.to_string(),
             copy: Some(copy.into()),
-            stale: listed.is_stale(*node, copy),
+            stale: listing.is_stale(*node, copy),
         });
-        let (copies, volume) = (copies.collect(), listed.volume.as_deref().map(Into::into));
-        Listed { name: listed.name, volume, copies, services: listed.services }
+        let (copies, volume) = (copies.collect(), listing.volume.as_deref().map(Into::into));
+        Listed { name: listing.name, volume, copies, services: listing.services }
     });
     let node_names = state.nodes().map(|node| (node.id.to_string(), node.hostname.clone())).collect();
     Ok(pb::ListClusterVolumesResponse { volumes: volumes.collect(), node_names })
@@ -77,9 +77,9 @@ impl Control {
         };
         let (_, state) =
             self.admit(request_id, admission::Request::ChangeVolume { name: name.clone(), action }).await?;
-        let moving =
+        let moving_volumes =
             volumes::moving_group_volumes(&state, &name).into_iter().map(|volume| volume.as_ref().into());
-        Ok(pb::ChangeVolumeResponse { moving: moving.collect() })
+        Ok(pb::ChangeVolumeResponse { moving: moving_volumes.collect() })
     }
 
     pub(super) async fn export_copy(

@@ -84,7 +84,7 @@ impl pb::containers_server::Containers for ContainersService {
     ) -> Reply<Self::WatchContainersStream> {
         let member = self.daemon.member()?;
         let call = LocalCall::new(&self.daemon, &request)?;
-        let left = match request.into_inner().until_ms {
+        let remaining = match request.into_inner().until_ms {
             0 => Duration::MAX,
             until => Duration::from_millis(until.saturating_sub(crate::clock::now().0)),
         };
@@ -92,12 +92,12 @@ impl pb::containers_server::Containers for ContainersService {
         let (sender, receiver) = mpsc::channel(EVENT_BUFFER);
         let mut events = executor.events();
         crate::background::spawn(async move {
-            let over = tokio::time::sleep(left);
-            tokio::pin!(over);
+            let deadline = tokio::time::sleep(remaining);
+            tokio::pin!(deadline);
             loop {
                 let event = tokio::select! {
                     () = sender.closed() => return,
-                    () = &mut over => return,
+                    () = &mut deadline => return,
                     () = member.stop_token().cancelled() => return,
                     event = events.next() => event,
                 };
@@ -122,7 +122,8 @@ impl pb::containers_server::Containers for ContainersService {
         request: Request<pb::WatchActivityRequest>,
     ) -> Reply<Self::WatchActivityStream> {
         let (daemon, call) = (self.daemon.clone(), LocalCall::new(&self.daemon, &request)?);
-        let (mut events, mut later) = daemon.host_services.activity.subscribe(request.get_ref().since_ms);
+        let (mut events, mut live_events) =
+            daemon.host_services.activity.subscribe(request.get_ref().since_ms);
         let (sender, receiver) = mpsc::channel(EVENT_BUFFER);
         crate::background::spawn(async move {
             let mut is_first = true;
@@ -137,7 +138,7 @@ impl pb::containers_server::Containers for ContainersService {
                 }
                 let event = tokio::select! {
                     () = sender.closed() => return,
-                    event = later.recv() => event,
+                    event = live_events.recv() => event,
                 };
                 let Ok(event) = event else {
                     let _ = sender

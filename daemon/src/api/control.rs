@@ -152,16 +152,16 @@ impl Control {
         mut operation: AdmissionRequest,
     ) -> Result<(RequestResult, Arc<State>, RequestCommit), Status> {
         let (cluster, state) = (self.cluster()?, self.unrestricted_state()?);
-        let earlier = request_id
+        let applied_at = request_id
             .filter(|_| is_repeated(&state, request_id))
             .and_then(|id| state.request_applied_at(id));
-        if earlier.is_none() {
+        if applied_at.is_none() {
             admission::authorize(&state, &self.caller, &operation).map_err(rejected)?;
             self.check_sources(&mut operation).await?;
             self.check_uploads(&state, &operation).await?;
         }
         let (response, index) = cluster.admit_once(request_id, &operation).await?;
-        Ok((response, cluster.state(), earlier.map_or(RequestCommit::Index(index), RequestCommit::At)))
+        Ok((response, cluster.state(), applied_at.map_or(RequestCommit::Index(index), RequestCommit::At)))
     }
 
     pub(super) async fn check_uploads(
@@ -185,8 +185,8 @@ impl Control {
 pub(super) fn request_id<T>(request: &Request<T>) -> Result<Option<RequestId>, Status> {
     let Some(value) = request.metadata().get(REQUEST_ID) else { return Ok(None) };
     let id = value.to_str().ok().and_then(|text| text.parse().ok());
-    let wrong = || Status::invalid_argument(format!("{REQUEST_ID}: {ParseRequestIdError}"));
-    id.map(Some).ok_or_else(wrong)
+    let invalid = || Status::invalid_argument(format!("{REQUEST_ID}: {ParseRequestIdError}"));
+    id.map(Some).ok_or_else(invalid)
 }
 
 /// Whether the request was already applied. If so, its objects might have changed or been removed since.
@@ -219,16 +219,16 @@ fn parse_all<T: std::str::FromStr<Err: std::fmt::Display>>(
 /// The tasks that are still on drained nodes, with the reason.
 fn remaining_drain_tasks(state: &State) -> Vec<pb::Remaining> {
     let drained = state.nodes().filter(|node| node.availability == Availability::Drain);
-    let left = drained.flat_map(|node| {
-        let left = drain::remaining_tasks(state, node.id).into_iter();
-        left.map(|left| pb::Remaining {
+    let remaining = drained.flat_map(|node| {
+        let remaining = drain::remaining_tasks(state, node.id).into_iter();
+        remaining.map(|remaining| pb::Remaining {
             node_id: node.id.to_string(),
-            task_id: left.task.to_string(),
-            name: left.name,
-            why: left.message,
+            task_id: remaining.task.to_string(),
+            name: remaining.name,
+            why: remaining.message,
         })
     });
-    left.collect()
+    remaining.collect()
 }
 
 pub(super) fn parse_node_update(request: pb::UpdateNodeRequest) -> Result<NodeUpdate, Status> {
@@ -252,8 +252,8 @@ fn with_author(author: String, operation: AdmissionRequest) -> AdmissionRequest 
     AdmissionRequest::By { author, request: Box::new(operation) }
 }
 
-fn with_keep_volumes(keeps: bool, operation: AdmissionRequest) -> AdmissionRequest {
-    if keeps {
+fn with_keep_volumes(keep_volumes: bool, operation: AdmissionRequest) -> AdmissionRequest {
+    if keep_volumes {
         AdmissionRequest::WithData { policy: DataPolicy::Keep, request: Box::new(operation) }
     } else {
         operation
@@ -320,8 +320,8 @@ impl pb::control_server::Control for Control {
     async fn list_routes(&self, request: Request<pb::ListRoutesRequest>) -> Reply<pb::ListRoutesResponse> {
         // The status of a route depends on the routes, ports and certificates of all namespaces.
         let view_state = self.for_caller(Arc::new(Caller::root())).read_state(&request).await?;
-        let listed = routes::list_for(&view_state.state, &self.caller, request.get_ref())?;
-        view_state.respond(listed)
+        let response = routes::list_for(&view_state.state, &self.caller, request.get_ref())?;
+        view_state.respond(response)
     }
 
     async fn renew_certificates(
@@ -585,11 +585,11 @@ impl pb::control_server::Control for Control {
     ) -> Reply<pb::ListNetworksResponse> {
         let view_state = self.read_state(&request).await?;
         let state = &view_state.state;
-        let named = request.into_inner().networks;
-        let networks = if named.is_empty() {
+        let names = request.into_inner().networks;
+        let networks = if names.is_empty() {
             state.networks().cloned().collect()
         } else {
-            let found = named.iter().map(|name| find_network(state, name));
+            let found = names.iter().map(|name| find_network(state, name));
             found.collect::<Result<Vec<_>, _>>().map_err(rejected)?
         };
         let networks = networks.iter().map(|network| (&**network).into()).collect();
@@ -699,8 +699,8 @@ impl pb::control_server::Control for Control {
         let (member, manager, caller) = (self.member()?, self.manager()?, self.caller.clone());
         let state = view_state.state.clone();
         let count = move || super::status::count_problems(&member, &manager, &caller, &state);
-        let counted = crate::background::spawn_blocking(count).await;
-        view_state.respond(counted.map_err(|error| Status::internal(error.to_string()))?)
+        let counts = crate::background::spawn_blocking(count).await;
+        view_state.respond(counts.map_err(|error| Status::internal(error.to_string()))?)
     }
 
     type SearchLogsStream = Stream<pb::LogLine>;
@@ -719,8 +719,8 @@ impl pb::control_server::Control for Control {
         let state = self.read_linearizable().await?;
         let worker = self.is_called_by_worker().then(|| calling_node(&request)).transpose()?;
         let request = request.into_inner();
-        let (of, container) = rswarm_control::model::split_container_name(&request.of);
-        let target = match find_service(&state, of) {
+        let (target_name, container) = rswarm_control::model::split_container_name(&request.of);
+        let target = match find_service(&state, target_name) {
             Ok(service) => {
                 self.require_on(Action::ReadLogs, &service.spec.name)?;
                 if state.tasks_of(service.id).all(|task| task.spec.find_container(container).is_err()) {
@@ -729,8 +729,8 @@ impl pb::control_server::Control for Control {
                 LogTarget::Service(service.id)
             }
             Err(Rejection::NotFound(_)) => {
-                let task = find_running_task(&state, of)
-                    .map_err(|_| rejected(no_such_service_or_task(&state, of)))?;
+                let task = find_running_task(&state, target_name)
+                    .map_err(|_| rejected(no_such_service_or_task(&state, target_name)))?;
                 self.require_on(Action::ReadLogs, &task.service_name)?;
                 logs::check(&task, worker)?;
                 task.spec.find_container(container).map_err(Status::not_found)?;
@@ -742,8 +742,8 @@ impl pb::control_server::Control for Control {
         // The target is authorized, so following it needs no new view for each change of the state.
         let view = self.cluster()?.unrestricted().view().clone();
         let (sender, receiver) = mpsc::channel(256);
-        let wanted = LogSelection { target, worker };
-        crate::background::spawn(logs::collect(view, wanted, request, dialer, sender));
+        let selection = LogSelection { target, worker };
+        crate::background::spawn(logs::collect(view, selection, request, dialer, sender));
         Ok(Response::new(stream_from_channel(receiver)))
     }
 
@@ -766,8 +766,8 @@ impl pb::control_server::Control for Control {
         request: Request<pb::ListClusterVolumesRequest>,
     ) -> Reply<pb::ListClusterVolumesResponse> {
         let view_state = self.read_state(&request).await?;
-        let listed = super::cluster_volumes::list(&view_state.state)?;
-        view_state.respond(listed)
+        let response = super::cluster_volumes::list(&view_state.state)?;
+        view_state.respond(response)
     }
 
     async fn measure_volumes(

@@ -59,10 +59,10 @@ impl pb::cron_jobs_server::CronJobs for Control {
         let job = find_cron_job(&state, name).map_err(rejected)?;
         let mut manual = job.history.iter().rev().filter(|run| run.manual);
         // Admission moves a run by whole seconds if another has its time. A repeated request has no run of its own.
-        let own = manual
+        let requested_run = manual
             .clone()
             .find(|run| run.scheduled_at >= now && run.scheduled_at.since(now).subsec_millis() == 0);
-        let run = own.or_else(|| manual.next());
+        let run = requested_run.or_else(|| manual.next());
         let run =
             run.ok_or_else(|| Status::not_found(format!("the run is no longer in the history of {name}")))?;
         Ok(Response::new(run.into()))

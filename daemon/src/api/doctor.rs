@@ -110,8 +110,8 @@ fn build_report(polled: &[NodeResult], mtu: u32) -> pb::DoctorReport {
                 );
             }
             Ok((response, now)) => {
-                let own = [clock_problem(response.at_ms, *now), restart_problem(response.restarts)];
-                let problems = own.into_iter().filter(|problem| !problem.is_empty());
+                let node_problems = [clock_problem(response.at_ms, *now), restart_problem(response.restarts)];
+                let problems = node_problems.into_iter().filter(|problem| !problem.is_empty());
                 node_report.problem = problems.chain(response.problems.clone()).collect::<Vec<_>>().join("\n");
                 node_report.peers = response.peers.iter().map(|peer| pair_report(peer, &by_id, mtu)).collect();
             }

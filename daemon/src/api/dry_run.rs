@@ -57,19 +57,19 @@ impl Control {
     pub(super) async fn execute_plan(&self, plan: &[u8]) -> Result<pb::ApplyPlanResponse, Status> {
         let plan = pb::Plan::decode(plan).map_err(|_| Status::invalid_argument("not a valid plan file"))?;
         if plan.format != PLAN_FORMAT {
-            let why = format!(
+            let message = format!(
                 "the plan has format {}, but this version only supports format {PLAN_FORMAT}",
                 plan.format
             );
-            return Err(Status::invalid_argument(why));
+            return Err(Status::invalid_argument(message));
         }
         let decision_inputs = self.decision_inputs().await?;
         let cluster =
             decision_inputs.state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
         if plan.cluster != cluster {
-            let why =
+            let message =
                 format!("the plan was created for cluster {}, but this is cluster {cluster}", plan.cluster);
-            return Err(Status::failed_precondition(why));
+            return Err(Status::failed_precondition(message));
         }
         let missing = || Status::invalid_argument("the plan is empty");
         let planned = DryRunOutcome::try_from(plan.outcome.ok_or_else(missing)?)
@@ -164,7 +164,7 @@ impl Control {
                         .previous
                         .last()
                         .filter(|_| before.canary().is_none())
-                        .map_or(0, |former| former.number);
+                        .map_or(0, |previous| previous.number);
                 }
                 Ok(Vec::new())
             }
@@ -218,26 +218,29 @@ impl Control {
     }
 
     fn to_admission_request(&self, request: pb::PlannedRequest) -> Result<AdmissionRequest, Status> {
-        let by = |author: String, operation: AdmissionRequest| AdmissionRequest::By {
+        let with_author = |author: String, operation: AdmissionRequest| AdmissionRequest::By {
             author,
             request: Box::new(operation),
         };
         match request.what {
             Some(What::CreateService(create)) => {
                 let spec = control::parse_spec(create.spec)?;
-                Ok(by(create.author, AdmissionRequest::CreateService { spec, networks: create.networks }))
+                Ok(with_author(
+                    create.author,
+                    AdmissionRequest::CreateService { spec, networks: create.networks },
+                ))
             }
             Some(What::UpdateService(update)) => {
                 let (service, networks) = (update.service, update.networks);
                 let spec = control::parse_spec(update.spec)?;
-                Ok(by(
+                Ok(with_author(
                     update.author,
                     AdmissionRequest::UpdateService { service, version: None, spec, networks }
                         .with_abandon_data(update.abandon_data),
                 ))
             }
             Some(What::RollbackService(pb::RollbackServiceRequest { service, to, author, abandon_data })) => {
-                Ok(by(
+                Ok(with_author(
                     author,
                     AdmissionRequest::RollbackService { service, to: Some(to).filter(|to| *to != 0) }
                         .with_abandon_data(abandon_data),
@@ -245,13 +248,18 @@ impl Control {
             }
             Some(What::ApplySet(mut set)) => {
                 let (author, abandons) = (std::mem::take(&mut set.author), set.abandon_data);
-                Ok(by(author, AdmissionRequest::ApplySet(set::read(set)?).with_abandon_data(abandons)))
+                Ok(with_author(
+                    author,
+                    AdmissionRequest::ApplySet(set::read(set)?).with_abandon_data(abandons),
+                ))
             }
-            Some(What::RollbackSet(pb::RollbackSetRequest { owner, to, author, abandon_data })) => Ok(by(
-                author,
-                AdmissionRequest::RollbackSet { owner, to: Some(to).filter(|to| *to != 0) }
-                    .with_abandon_data(abandon_data),
-            )),
+            Some(What::RollbackSet(pb::RollbackSetRequest { owner, to, author, abandon_data })) => {
+                Ok(with_author(
+                    author,
+                    AdmissionRequest::RollbackSet { owner, to: Some(to).filter(|to| *to != 0) }
+                        .with_abandon_data(abandon_data),
+                ))
+            }
             Some(What::WriteObjects(_)) => Err(Status::invalid_argument("use the dry run of WriteObjects")),
             Some(What::PromoteCanary(it)) => Ok(AdmissionRequest::PromoteCanary { service: it.service }),
             Some(What::RemoveService(service)) => Ok(AdmissionRequest::RemoveService { service }),
@@ -260,13 +268,13 @@ impl Control {
             }
             Some(What::UpdateContent(mut update)) => {
                 let author = std::mem::take(&mut update.author);
-                Ok(by(author, contents::update(update)?))
+                Ok(with_author(author, contents::update(update)?))
             }
             Some(What::UpdateNode(update)) => {
                 Ok(AdmissionRequest::UpdateNode(control::parse_node_update(update)?))
             }
             Some(What::Rebalance(pb::RebalanceRequest { services, author })) => {
-                Ok(by(author, AdmissionRequest::Rebalance { services }))
+                Ok(with_author(author, AdmissionRequest::Rebalance { services }))
             }
             None => {
                 Err(Status::invalid_argument("what: is missing; the sender may be running a newer version"))
@@ -331,12 +339,12 @@ async fn run_simulation(
     caller: Arc<Caller>,
     operation: AdmissionRequest,
 ) -> Result<(DryRunOutcome, RequestResult), Status> {
-    let played = crate::background::spawn_blocking(move || {
+    let result = crate::background::spawn_blocking(move || {
         let (state, now) = (&decision_inputs.state, decision_inputs.now);
         let (changes, _) = admit_as(state, &caller, None, &operation, now)?;
         crate::manager::interpreted_secrets::check(state, &changes, now)?;
         simulate_as(state, &caller, &operation, now)
     })
     .await;
-    played.map_err(|error| Status::internal(format!("the dry run failed: {error}")))?.map_err(rejected)
+    result.map_err(|error| Status::internal(format!("the dry run failed: {error}")))?.map_err(rejected)
 }

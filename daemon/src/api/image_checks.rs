@@ -40,8 +40,8 @@ impl Control {
         }
         if !images.is_empty() {
             for image in retained_images(&state) {
-                if let Some(known) = image.namespace.clone().zip(crate::blobs::parse_reference(&image)) {
-                    images.remove(&known);
+                if let Some(key) = image.namespace.clone().zip(crate::blobs::parse_reference(&image)) {
+                    images.remove(&key);
                 }
             }
         }
@@ -95,8 +95,9 @@ impl Control {
         let (member, state) = (self.member()?, self.cluster()?.unrestricted().state());
         let mut mounted = BTreeSet::new();
         for (spec, before) in submitted_specs(&state, &mut operation.clone()) {
-            let former: Vec<_> = before.into_iter().flat_map(|it| uploads::spec_uploads(&it.task)).collect();
-            let new = uploads::spec_uploads(&spec.task).filter(|upload| !former.contains(upload));
+            let previous: Vec<_> =
+                before.into_iter().flat_map(|it| uploads::spec_uploads(&it.task)).collect();
+            let new = uploads::spec_uploads(&spec.task).filter(|upload| !previous.contains(upload));
             mounted.extend(new.map(|(_, upload)| upload.digest.clone()));
         }
         if mounted.is_empty() {

@@ -54,17 +54,17 @@ struct Lookup<'a> {
 }
 
 /// The platforms in both lists. An empty list stands for all platforms.
-fn common_platforms<P: PartialEq>(mut one: Vec<P>, other: Vec<P>) -> Result<Vec<P>, tonic::Status> {
-    if one.is_empty() {
+fn common_platforms<P: PartialEq>(mut platforms: Vec<P>, other: Vec<P>) -> Result<Vec<P>, tonic::Status> {
+    if platforms.is_empty() {
         return Ok(other);
     }
-    one.retain(|platform| other.is_empty() || other.contains(platform));
-    if one.is_empty() {
+    platforms.retain(|platform| other.is_empty() || other.contains(platform));
+    if platforms.is_empty() {
         return Err(tonic::Status::failed_precondition(
             "the images of the task's containers have no platform in common; use images for the same architecture",
         ));
     }
-    Ok(one)
+    Ok(platforms)
 }
 
 impl Control {
@@ -99,17 +99,17 @@ impl Control {
         let mut platforms = None;
         let mut keeps_an_image = false;
         for (index, container) in task.containers.iter_mut().enumerate() {
-            let same = before.and_then(|before| before.task.matching_container(index, &container.name));
+            let previous = before.and_then(|before| before.task.matching_container(index, &container.name));
             // The Docker CLI adds the default tag even when it only scales, which must not count as a new image.
-            if let Some(same) = same.filter(|_| !caller.is_cluster_admin())
-                && container.image.strip_suffix(":latest") == Some(same.image.as_str())
+            if let Some(previous) = previous.filter(|_| !caller.is_cluster_admin())
+                && container.image.strip_suffix(":latest") == Some(previous.image.as_str())
             {
-                container.image.clone_from(&same.image);
+                container.image.clone_from(&previous.image);
             }
-            let same = same.filter(|same| same.image == container.image);
+            let previous = previous.filter(|previous| previous.image == container.image);
             // A client omits the digest to request a new lookup.
             if container.image_digest.is_some()
-                && same.is_some_and(|same| same.image_digest == container.image_digest)
+                && previous.is_some_and(|previous| previous.image_digest == container.image_digest)
             {
                 keeps_an_image = true;
                 continue;
@@ -118,25 +118,25 @@ impl Control {
             if !caller.can(Action::WriteService, namespace_of(&name))
                 || namespaces::check_image(&state, namespace_of(&name), &container.image).is_err()
             {
-                container.image_digest = same.and_then(|same| same.image_digest.clone());
-                platforms = same.and(before).map(|before| before.task.placement.platforms.clone());
+                container.image_digest = previous.and_then(|previous| previous.image_digest.clone());
+                platforms = previous.and(before).map(|before| before.task.placement.platforms.clone());
                 continue;
             }
             container.image_digest = None;
             // An image name that was already unresolved must not block other changes to the service.
-            let was_unknown = same.is_some_and(|same| same.image_digest.is_none());
+            let was_unknown = previous.is_some_and(|previous| previous.image_digest.is_none());
             let reference: Reference = match container.image.parse() {
                 Ok(reference) => reference,
                 Err(_) if was_unknown => continue,
                 Err(error) => return Err(tonic::Status::invalid_argument(error.to_string())),
             };
             if reference.digest().is_some() {
-                if same.is_none() && self.is_private_only(lookup, &reference).await {
+                if previous.is_none() && self.is_private_only(lookup, &reference).await {
                     resolution.warnings.push(format!("service {name} can do more than the editors of its namespace, who may have built or changed {}", container.image));
                 }
                 // Docker clients set the platforms when they pin a digest.
                 if index == 0 && task.placement.platforms.is_empty() && spec.spelling.is_none() {
-                    platforms = match before.filter(|_| same.is_some()) {
+                    platforms = match before.filter(|_| previous.is_some()) {
                         // Learning the platform later must not update the service.
                         Some(before) => Some(before.task.placement.platforms.clone()),
                         None => self.find_platforms(lookup, &container.image).await,
@@ -171,8 +171,9 @@ impl Control {
             }
         }
         if let Some(platforms) = platforms.filter(|_| !has_chosen_platforms) {
-            let kept = if keeps_an_image { task.placement.platforms.clone() } else { Vec::new() };
-            task.placement.platforms = common_platforms(kept, platforms)?;
+            let retained_platforms =
+                if keeps_an_image { task.placement.platforms.clone() } else { Vec::new() };
+            task.placement.platforms = common_platforms(retained_platforms, platforms)?;
         }
         image_access::mark_private_images(&state, caller, spec, before);
         Ok(resolution)
@@ -242,9 +243,9 @@ impl Control {
         let managers = self.ready_managers();
         // Once its tag has moved, a built image is found only by its digest.
         for name in [reference.to_string()].into_iter().chain(reference.digest().map(Digest::to_string)) {
-            let found =
+            let results =
                 join_all(managers.iter().map(|manager| self.find_local_image(lookup, manager, &name))).await;
-            if found.iter().any(Option::is_some) {
+            if results.iter().any(Option::is_some) {
                 return true;
             }
         }
@@ -269,8 +270,8 @@ impl Control {
         for manager in state.nodes().filter(|node| is_ready_manager(node) && node.id.to_string() != own_id) {
             lookups.push(self.find_local_image(lookup, manager, &name));
         }
-        let found = join_all(lookups).await.into_iter().flatten().filter(|local| local.by_hand);
-        found.min_by(|a, b| a.manager.cmp(&b.manager))?.image.digest.parse().ok()
+        let local_images = join_all(lookups).await.into_iter().flatten().filter(|local| local.by_hand);
+        local_images.min_by(|a, b| a.manager.cmp(&b.manager))?.image.digest.parse().ok()
     }
 
     /// The platforms of an image that the originating manager has, for example because it was built there.
@@ -289,10 +290,11 @@ impl Control {
         reference: &Reference,
     ) -> Result<ImageChoice, UnresolvedImage> {
         let managers = self.ready_managers();
-        let held = managers.iter().map(|manager| self.find_local_image(lookup, manager, &container.image));
-        let (response, held) =
-            tokio::join!(self.query_registry_via_nodes(lookup, &managers, reference), join_all(held));
-        resolve_image(&container.image, response, held.into_iter().flatten().collect())
+        let local_images =
+            managers.iter().map(|manager| self.find_local_image(lookup, manager, &container.image));
+        let (response, local_images) =
+            tokio::join!(self.query_registry_via_nodes(lookup, &managers, reference), join_all(local_images));
+        resolve_image(&container.image, response, local_images.into_iter().flatten().collect())
     }
 
     /// Queries the registry from the originating manager. If the image is not found, retries from the other managers,

@@ -64,7 +64,7 @@ fn message(image: &Image) -> pb::Image {
 /// Returns the details of the named images.
 pub(super) async fn inspect(call: LocalCall, names: Vec<String>) -> Result<Vec<pb::ImageDetails>> {
     blocking(move || {
-        let one = |name: &String| {
+        let inspect_one = |name: &String| {
             let store = store_with(&call, name)?;
             let details = store.image_details(name)?;
             let layer = |layer: &LayerDetails| pb::ImageLayer {
@@ -79,7 +79,7 @@ pub(super) async fn inspect(call: LocalCall, names: Vec<String>) -> Result<Vec<p
                 config: call.mask_image_config(store.namespace(), details.config).into(),
             })
         };
-        names.iter().map(one).collect()
+        names.iter().map(inspect_one).collect()
     })
     .await
 }
@@ -120,11 +120,11 @@ pub(super) async fn prune(
             let image_created_ms =
                 image.created.as_deref().and_then(parse_nanos).map_or(0, |nanos| nanos / 1_000_000);
             let old = request.before_ms == 0 || image_created_ms < request.before_ms;
-            let has = |label: &String| match label.split_once('=') {
-                Some((name, value)) => config.labels.get(name).is_some_and(|is| is == value),
+            let has_label = |label: &String| match label.split_once('=') {
+                Some((name, value)) => config.labels.get(name).is_some_and(|actual| actual == value),
                 None => config.labels.contains_key(label),
             };
-            old && request.labels.iter().all(has) && !request.excluded_labels.iter().any(has)
+            old && request.labels.iter().all(has_label) && !request.excluded_labels.iter().any(has_label)
         };
         let is_global = store.namespace().is_none() && call.caller.sees_everything();
         let mut response = pb::PruneImagesResponse::default();
@@ -242,8 +242,8 @@ pub(super) fn pull(call: LocalCall, request: &pb::PullImageRequest) -> Result<Pr
                     &reference.familiar_string(),
                     &reference.familiar_string(),
                 );
-                let same = existing.is_some_and(|existing| existing.digest == image.digest);
-                let status = if same { "Image is up to date" } else { "Downloaded newer image" };
+                let is_up_to_date = existing.is_some_and(|existing| existing.digest == image.digest);
+                let status = if is_up_to_date { "Image is up to date" } else { "Downloaded newer image" };
                 Ok(pb::ImageProgress {
                     status: format!("{status} for {}", reference.familiar_string()),
                     digest: image.digest.to_string(),
@@ -398,14 +398,14 @@ pub(super) async fn remove(call: LocalCall, name: String, force: bool) -> Result
         let image = store.resolve(&name)?;
         store.remove(&name, force)?;
         call.audit("image.remove", store.namespace(), &name, image.digest.as_str());
-        let gone = store.list()?.iter().all(|left| left.digest != image.digest);
+        let is_deleted = store.list()?.iter().all(|remaining| remaining.digest != image.digest);
         let untagged = match name.parse::<Reference>() {
-            Ok(reference) if image.references.contains(&reference) && !gone => {
+            Ok(reference) if image.references.contains(&reference) && !is_deleted => {
                 vec![reference.familiar_string()]
             }
             _ => image.references.iter().map(Reference::familiar_string).collect(),
         };
-        let deleted = if gone { vec![image.id.to_string()] } else { Vec::new() };
+        let deleted = if is_deleted { vec![image.id.to_string()] } else { Vec::new() };
         untagged.iter().for_each(|name| {
             activity.record_image_event(store.namespace(), "untag", &image.id.to_string(), name)
         });

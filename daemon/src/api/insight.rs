@@ -36,13 +36,14 @@ impl Control {
 impl pb::insight_server::Insight for Control {
     async fn why(&self, request: Request<pb::WhyRequest>) -> Reply<pb::Explanation> {
         let pb::WhyRequest { of, r#type } = request.into_inner();
-        let DecisionInputs { state, heartbeats: heard, now } = self.decision_inputs().await?;
+        let DecisionInputs { state, heartbeats, now } = self.decision_inputs().await?;
         let view = rswarm_control::access::view(&state, self.caller());
         let failed = |error| Status::internal(format!("cannot compute the explanation: {error}"));
         if r#type == "cron" || r#type.is_empty() && view.cron_job(&of).is_some() {
             let job = find_cron_job(&view, &of).map_err(rejected)?;
             let response =
-                crate::background::spawn_blocking(move || explain_cron_job(&state, &heard, now, &job)).await;
+                crate::background::spawn_blocking(move || explain_cron_job(&state, &heartbeats, now, &job))
+                    .await;
             return Ok(Response::new(pb::Explanation {
                 r#type: "cron".into(),
                 ..response.map_err(failed)?.into()
@@ -55,9 +56,9 @@ impl pb::insight_server::Insight for Control {
             let explanation = rswarm_control::explain::explain_sync(&view, &sync, now);
             return Ok(Response::new(pb::Explanation { r#type: "sync".into(), ..explanation.into() }));
         }
-        let about = find_any(&view, &of, &r#type).map_err(rejected)?;
+        let object = find_any(&view, &of, &r#type).map_err(rejected)?;
         let mut canary_facts = Vec::new();
-        if let ObjectRef::Service(id) = about
+        if let ObjectRef::Service(id) = object
             && let Some(service) = state.service(id)
         {
             let cluster = self.cluster()?;
@@ -66,20 +67,20 @@ impl pb::insight_server::Insight for Control {
                 .inspect(|reports, _| rswarm_control::canary::describe(&state, reports, service, now));
         }
         // On a large cluster this takes milliseconds, which must not delay other calls.
-        let response = crate::background::spawn_blocking(move || match about {
-            ObjectRef::Node(node) => explain_node_in_view(&state, &view, &heard, now, node),
-            ObjectRef::Task(_) | ObjectRef::Service(_) => explain(&state, &heard, now, about),
+        let response = crate::background::spawn_blocking(move || match object {
+            ObjectRef::Node(node) => explain_node_in_view(&state, &view, &heartbeats, now, node),
+            ObjectRef::Task(_) | ObjectRef::Service(_) => explain(&state, &heartbeats, now, object),
         })
         .await;
         let response = response.map_err(failed)?;
         let mut response =
             response.ok_or_else(|| Status::not_found(format!("`{of}` has just been removed")))?;
-        if let ObjectRef::Service(id) = about {
+        if let ObjectRef::Service(id) = object {
             let load = self.cluster()?.load().inspect(|_, autoscaler| autoscaler.describe(id));
             response.facts.extend(load.map(|load| ("Load", load)));
         }
         response.facts.extend(canary_facts);
-        let kind = match about {
+        let kind = match object {
             ObjectRef::Task(_) => "task",
             ObjectRef::Service(_) => "service",
             ObjectRef::Node(_) => "node",

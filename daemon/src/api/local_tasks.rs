@@ -30,12 +30,14 @@ pub(super) fn with_local_reports(state: Arc<State>, member: &Member) -> Arc<Stat
 /// worker that has not heard from a leader since its daemon started.
 pub(super) fn summarize_local_tasks(member: &Member, caller: &Caller) -> pb::LocalTasks {
     let containers = member.host_services().executor.list().into_iter();
-    let containers = containers.filter(|one| one.id.parse::<rswarm_control::TaskId>().is_ok());
-    let containers =
-        containers.filter(|one| caller.sees(one.labels.get(NAME_LABEL).map_or("", String::as_str)));
-    let running: BTreeSet<String> =
-        containers.filter(|one| matches!(one.state, ContainerState::Running(_))).map(|one| one.id).collect();
-    let wanted: Vec<_> = match member.manager() {
+    let containers = containers.filter(|container| container.id.parse::<rswarm_control::TaskId>().is_ok());
+    let containers = containers
+        .filter(|container| caller.sees(container.labels.get(NAME_LABEL).map_or("", String::as_str)));
+    let running: BTreeSet<String> = containers
+        .filter(|container| matches!(container.state, ContainerState::Running(_)))
+        .map(|container| container.id)
+        .collect();
+    let wanted_tasks: Vec<_> = match member.manager() {
         Some(manager) => {
             let state = manager.cluster().state();
             let tasks =
@@ -54,7 +56,8 @@ pub(super) fn summarize_local_tasks(member: &Member, caller: &Caller) -> pb::Loc
     let is_complete = |report: &Report| report.observed == Observed::Completed;
     let completed: BTreeSet<_> = task_reports(member).filter(is_complete).map(|report| report.task).collect();
     let is_job_done = |id| completed.contains(id) && is_job(member, *id);
-    let stopped = wanted.iter().filter(|(id, _)| !running.contains(&id.to_string()) && !is_job_done(id));
+    let stopped =
+        wanted_tasks.iter().filter(|(id, _)| !running.contains(&id.to_string()) && !is_job_done(id));
     let mut stopped: Vec<String> =
         stopped.map(|(_, name)| name.clone()).filter(|name| caller.sees(name)).collect();
     stopped.sort();

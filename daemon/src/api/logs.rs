@@ -57,13 +57,13 @@ pub struct LogSelection {
 impl LogSelection {
     /// The logs to read, and a note for the client if logs on other nodes are omitted.
     fn sources(self, state: &State) -> (Vec<LogSource>, Option<pb::LogLine>) {
-        let all = log_sources(state, self.target);
-        let Some(worker) = self.worker else { return (all, None) };
-        let (own, others): (Vec<LogSource>, Vec<LogSource>) =
-            all.into_iter().partition(|source| source.task.node == Some(worker));
+        let all_sources = log_sources(state, self.target);
+        let Some(worker) = self.worker else { return (all_sources, None) };
+        let (local, remote): (Vec<LogSource>, Vec<LogSource>) =
+            all_sources.into_iter().partition(|source| source.task.node == Some(worker));
         let note =
-            others.first().map(|first| pb::LogLine { note: OMITTED_NOTE.into(), ..first.empty_line() });
-        (own, note)
+            remote.first().map(|first| pb::LogLine { note: OMITTED_NOTE.into(), ..first.empty_line() });
+        (local, note)
     }
 }
 
@@ -107,8 +107,8 @@ fn log_sources(state: &State, target: LogTarget) -> Vec<LogSource> {
     };
     let source = |task: &Arc<Task>| {
         // A task that was never prepared has no log.
-        let begun = task.observed >= Observed::Ready && task.observed != Observed::Rejected;
-        let node = state.node(task.node.filter(|_| begun)?)?;
+        let has_started = task.observed >= Observed::Ready && task.observed != Observed::Rejected;
+        let node = state.node(task.node.filter(|_| has_started)?)?;
         Some(LogSource {
             task: task.clone(),
             node: node.id.to_string(),
@@ -122,7 +122,7 @@ fn log_sources(state: &State, target: LogTarget) -> Vec<LogSource> {
 /// Sends the requested lines into `sink` until all are sent, or until the client disconnects.
 pub async fn collect(
     view: StateView,
-    wanted: LogSelection,
+    selection: LogSelection,
     request: pb::LogsRequest,
     dialer: Arc<Dialer>,
     sink: Sink<pb::LogLine>,
@@ -142,7 +142,7 @@ pub async fn collect(
     if request.follow {
         follow_logs(
             view,
-            wanted,
+            selection,
             |task, new| node_request(task, if new { -1 } else { request.tail }),
             dialer,
             sink,
@@ -150,7 +150,7 @@ pub async fn collect(
         .await;
         return;
     }
-    let (sources, note) = wanted.sources(&view.state());
+    let (sources, note) = selection.sources(&view.state());
     if let Some(note) = note
         && sink.send(Ok(note)).await.is_err()
     {
@@ -162,7 +162,7 @@ pub async fn collect(
         let Some(node_request) = node_request(&source.task, request.tail) else { continue };
         crate::background::spawn(read(
             view.clone(),
-            wanted.target,
+            selection.target,
             source,
             node_request,
             dialer.clone(),
@@ -176,19 +176,19 @@ pub async fn collect(
 /// Follows the logs of all current and new tasks, until the client disconnects or there can be no new tasks.
 async fn follow_logs(
     view: StateView,
-    wanted: LogSelection,
+    selection: LogSelection,
     node_request: impl Fn(&Task, bool) -> Option<pb::TaskLogsRequest>,
     dialer: Arc<Dialer>,
     sink: Sink<pb::LogLine>,
 ) {
     let mut watch = view.watch();
     let mut followed = BTreeSet::new();
-    let (mut first, mut noted) = (true, false);
+    let (mut first, mut has_sent_note) = (true, false);
     loop {
         watch.mark_unchanged();
         let state = view.state();
-        let (sources, note) = wanted.sources(&state);
-        if let Some(note) = note.filter(|_| !std::mem::replace(&mut noted, true))
+        let (sources, note) = selection.sources(&state);
+        if let Some(note) = note.filter(|_| !std::mem::replace(&mut has_sent_note, true))
             && sink.send(Ok(note)).await.is_err()
         {
             return;
@@ -198,7 +198,7 @@ async fn follow_logs(
                 let Some(node_request) = node_request(&source.task, !first) else { continue };
                 crate::background::spawn(read(
                     view.clone(),
-                    wanted.target,
+                    selection.target,
                     source,
                     node_request,
                     dialer.clone(),
@@ -207,7 +207,7 @@ async fn follow_logs(
             }
         }
         first = false;
-        if wanted.target.is_over(&state) {
+        if selection.target.is_over(&state) {
             return;
         }
         tokio::select! {

@@ -111,11 +111,12 @@ impl pb::namespaces_server::Namespaces for Control {
         let now = crate::clock::cluster_time_after(view.state.cluster_time());
         for namespace in view.state.namespaces() {
             let (name, age) = (&namespace.name, now.since(namespace.created_at).as_secs());
-            let own = u32::try_from(age.saturating_sub(GAP_SECONDS_MIN)).unwrap_or(u32::MAX);
-            if own >= seconds || response.namespaces.remove(name).is_none() || own == 0 {
+            let window_seconds = u32::try_from(age.saturating_sub(GAP_SECONDS_MIN)).unwrap_or(u32::MAX);
+            if window_seconds >= seconds || response.namespaces.remove(name).is_none() || window_seconds == 0
+            {
                 continue;
             }
-            let query = pb::UseRequest { namespace_seconds: own, ..Default::default() };
+            let query = pb::UseRequest { namespace_seconds: window_seconds, ..Default::default() };
             let reports = fan_out::call_each(&self.dialer()?, responding.clone(), |mut agent| async move {
                 agent.r#use(query).await
             })
@@ -133,8 +134,8 @@ impl pb::namespaces_server::Namespaces for Control {
 
 fn status(state: &State, name: &str) -> Result<pb::NamespaceStatus, Status> {
     let (namespace, used) = (find_namespace(state, name).map_err(rejected)?, demand(state, name));
-    let counted = QuotaResource::ALL.iter().filter(|it| **it != QuotaResource::VolumeBytes);
-    let used = counted.map(|it| (it.to_string(), used[*it])).collect();
+    let resources = QuotaResource::ALL.iter().filter(|it| **it != QuotaResource::VolumeBytes);
+    let used = resources.map(|it| (it.to_string(), used[*it])).collect();
     Ok(pb::NamespaceStatus { namespace: Some((&*namespace).into()), used })
 }
 

@@ -21,7 +21,7 @@ pub(super) fn apply(
     Ok(settings)
 }
 
-pub(super) fn parse_subnet(what: &str, text: &str) -> Result<Subnet, Status> {
+pub(super) fn parse_subnet(label: &str, text: &str) -> Result<Subnet, Status> {
     text.parse()
-        .map_err(|error| Status::invalid_argument(format!("{what} `{}`: {error}", text.escape_debug())))
+        .map_err(|error| Status::invalid_argument(format!("{label} `{}`: {error}", text.escape_debug())))
 }

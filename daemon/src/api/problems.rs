@@ -22,10 +22,11 @@ pub(super) fn collect_problems(
     messages: &[String],
     leaderless: Option<Timestamp>,
 ) -> Problems {
-    let me = || Subject::Node(crate::machine::hostname(), member.node);
-    let all = all_problems(member, caller, state, leaderless.is_none());
-    let messages = messages.iter().map(|message| membership_problem(me(), message, leaderless)).collect();
-    with_membership_problems(messages, Problems::from_unsorted(all))
+    let local_subject = || Subject::Node(crate::machine::hostname(), member.node);
+    let problems = all_problems(member, caller, state, leaderless.is_none());
+    let messages =
+        messages.iter().map(|message| membership_problem(local_subject(), message, leaderless)).collect();
+    with_membership_problems(messages, Problems::from_unsorted(problems))
 }
 
 /// The problems other than those of membership, unsorted and without a limit.
@@ -35,47 +36,52 @@ pub(super) fn all_problems(
     state: Option<&State>,
     has_leader: bool,
 ) -> Vec<Problem> {
-    let me = || Subject::Node(crate::machine::hostname(), member.node);
+    let local_subject = || Subject::Node(crate::machine::hostname(), member.node);
     // The messages of panics and local conditions may name the objects of any namespace.
     let is_global = caller.role_in(ALL_NAMESPACES).is_some();
-    let mut all: Vec<Problem> =
-        supervisor::panics().iter().filter(|_| is_global).map(|panic| panic_problem(me(), panic)).collect();
-    all.extend(certificate_expiry_problem(me(), &member.identity().cert_pem));
+    let mut problems: Vec<Problem> = supervisor::panics()
+        .iter()
+        .filter(|_| is_global)
+        .map(|panic| panic_problem(local_subject(), panic))
+        .collect();
+    problems.extend(certificate_expiry_problem(local_subject(), &member.identity().cert_pem));
     if let Some(state) = state {
-        all.extend(
+        problems.extend(
             state
                 .cluster()
                 .and_then(|cluster| certificate_expiry_problem(Subject::Cluster, &cluster.ca_cert_pem)),
         );
         let (usable, unusable) = crate::host_certificates::load_all(state);
-        all.extend(problems::user_certificate_problems(&usable, clock::now()));
-        all.extend(
+        problems.extend(problems::user_certificate_problems(&usable, clock::now()));
+        problems.extend(
             unusable.iter().map(|(secret, reason)| problems::unusable_certificate_problem(secret, reason)),
         );
-        all.extend(crate::manager::interpreted_secrets::problems(state));
+        problems.extend(crate::manager::interpreted_secrets::problems(state));
         match member.manager().filter(|_| !caller.sees_everything()) {
-            None => all.extend(problems::route_problems(state, &usable, clock::now())),
+            None => problems.extend(problems::route_problems(state, &usable, clock::now())),
             // Routes depend on the middlewares, ports and certificates of other namespaces.
             Some(manager) => {
-                let whole = manager.cluster().state();
-                let (usable, _) = crate::host_certificates::load_all(&whole);
-                let found = problems::route_problems(&whole, &usable, clock::now());
-                all.extend(found.into_iter().filter(|problem| caller.sees(problem.subject.name())));
+                let full_state = manager.cluster().state();
+                let (usable, _) = crate::host_certificates::load_all(&full_state);
+                let route_problems = problems::route_problems(&full_state, &usable, clock::now());
+                problems
+                    .extend(route_problems.into_iter().filter(|problem| caller.sees(problem.subject.name())));
             }
         }
         // Skip this node's recorded conditions; the current ones are added below.
-        let is_own_condition =
-            |problem: &Problem| is_global && problem.kind >= Kind::Disk && problem.subject.id() == me().id();
+        let is_own_condition = |problem: &Problem| {
+            is_global && problem.kind >= Kind::Disk && problem.subject.id() == local_subject().id()
+        };
         let recorded = problems::collect_problems(state, clock::cluster_time_after(state.cluster_time()));
-        all.extend(recorded.into_iter().filter(|problem| !is_own_condition(problem)));
-        all.extend(
+        problems.extend(recorded.into_iter().filter(|problem| !is_own_condition(problem)));
+        problems.extend(
             state.nodes().filter(|node| node.id != member.node).filter_map(|node| remote_panic_problem(node)),
         );
     }
     if is_global {
-        all.extend(local_conditions(member, me(), has_leader));
+        problems.extend(local_conditions(member, local_subject(), has_leader));
     }
-    all
+    problems
 }
 
 /// The problems of this node's machine. They are known without a leader, and on workers.
@@ -97,14 +103,14 @@ fn local_conditions(member: &Member, subject: Subject, has_leader: bool) -> Vec<
 }
 
 /// Adds the membership problems and sorts the list. The membership problems keep their relative order.
-fn with_membership_problems(messages: Vec<Problem>, mut found: Problems) -> Problems {
+fn with_membership_problems(messages: Vec<Problem>, mut problems: Problems) -> Problems {
     if !messages.is_empty() {
-        found.counts.insert(Kind::Membership, messages.len());
+        problems.counts.insert(Kind::Membership, messages.len());
     }
-    found.listed.splice(..0, messages);
-    found.listed.sort_by_key(|problem| (problem.severity, problem.kind));
-    found.listed.truncate(problems::LISTED_MAX);
-    found
+    problems.listed.splice(..0, messages);
+    problems.listed.sort_by_key(|problem| (problem.severity, problem.kind));
+    problems.listed.truncate(problems::LISTED_MAX);
+    problems
 }
 
 pub(super) fn membership_problem(subject: Subject, message: &str, since: Option<Timestamp>) -> Problem {
@@ -148,7 +154,7 @@ fn remote_panic_problem(node: &Node) -> Option<Problem> {
 }
 
 /// Adds the problems to the status response.
-pub(super) fn add_to_status(found: &Problems, response: &mut pb::StatusResponse) {
+pub(super) fn add_to_status(problems: &Problems, response: &mut pb::StatusResponse) {
     let to_message = |problem: &Problem| pb::Problem {
         kind: problem.kind.word().into(),
         severity: problem.severity.word().into(),
@@ -159,10 +165,10 @@ pub(super) fn add_to_status(found: &Problems, response: &mut pb::StatusResponse)
         since_ms: problem.since.map_or(0, |since| since.0),
         command: problem.command.clone(),
     };
-    response.problem_details = found.listed.iter().map(to_message).collect();
+    response.problem_details = problems.listed.iter().map(to_message).collect();
     let count =
         |(kind, count): (&Kind, &usize)| (kind.word().into(), u32::try_from(*count).unwrap_or(u32::MAX));
-    response.problem_counts = found.counts.iter().map(count).collect();
+    response.problem_counts = problems.counts.iter().map(count).collect();
 }
 
 #[cfg(test)]

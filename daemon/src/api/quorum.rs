@@ -51,11 +51,11 @@ pub fn no_leader_advice(voters: &[Voter], leaderless: Duration) -> Advice {
     }));
     problems.push(LEADERLESS_IMPACT.into());
     let names: Vec<&str> = missing.iter().map(|voter| voter.name.as_str()).collect();
-    let back = needed - reachable;
-    let wanted = match (names.as_slice(), back) {
+    let shortfall = needed - reachable;
+    let wanted = match (names.as_slice(), shortfall) {
         ([one], _) => (*one).to_owned(),
-        (all, back) if back == all.len() => all.join(" and "),
-        (all, back) => format!("{back} of {}", all.join(", ")),
+        (all, shortfall) if shortfall == all.len() => all.join(" and "),
+        (all, shortfall) => format!("{shortfall} of {}", all.join(", ")),
     };
     let remedies = vec![
         format!(

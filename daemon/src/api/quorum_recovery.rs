@@ -71,15 +71,15 @@ async fn rejoin_at(member: &Member, addrs: &[String]) -> Result<()> {
         member.agent().set_manager_addresses(addrs)?;
         return member.rejoin().await;
     }
-    let mut orders = member.agent().assigned_role();
-    orders.borrow_and_update();
+    let mut role_rx = member.agent().assigned_role();
+    role_rx.borrow_and_update();
     member.agent().set_manager_addresses(addrs)?;
-    let responded = tokio::time::timeout(READY_TIMEOUT, orders.changed());
+    let responded = tokio::time::timeout(READY_TIMEOUT, role_rx.changed());
     tokio::select! {
         responded = responded => responded.map_err(|_| no_response_error(member, addrs))?.context("the agent has stopped")?,
         met = probe_managers(member, addrs) => match met? {},
     }
-    let outdated = matches!(&*orders.borrow(), AssignedRole::Outdated(_));
+    let outdated = matches!(&*role_rx.borrow(), AssignedRole::Outdated(_));
     if outdated {
         let denied = member.wait_until_denied();
         tokio::time::timeout(READY_TIMEOUT, denied)
@@ -99,8 +99,8 @@ async fn probe_managers(member: &Member, addrs: &[String]) -> Result<Infallible>
             let Some(manager) = member.manager() else { break };
             match member.dialer().node_at(*addr).await {
                 Ok(node) => {
-                    if let Some(known) = manager.cluster().log().status().member_by_node(&node) {
-                        member.dialer().addresses().record_move(&node, &known.addr, &addr.to_string());
+                    if let Some(raft_member) = manager.cluster().log().status().member_by_node(&node) {
+                        member.dialer().addresses().record_move(&node, &raft_member.addr, &addr.to_string());
                     }
                 }
                 Err(error) => {
@@ -126,10 +126,10 @@ fn no_response_error(member: &Member, addrs: &[String]) -> anyhow::Error {
 
 /// Waits until the leader has assigned this node a role and, for a manager, until it is a Raft voter.
 async fn wait_for_role(member: &Member) -> Result<pb::Role> {
-    let welcome = async {
-        let mut orders = member.agent().assigned_role();
+    let role_wait = async {
+        let mut role_rx = member.agent().assigned_role();
         loop {
-            match orders.borrow_and_update().clone() {
+            match role_rx.borrow_and_update().clone() {
                 AssignedRole::Assigned(list) if list.role() == pb::Role::Worker => {
                     return Ok(pb::Role::Worker);
                 }
@@ -141,12 +141,12 @@ async fn wait_for_role(member: &Member) -> Result<pb::Role> {
             }
             // The session does not report when a manager becomes a voter, so poll.
             tokio::select! {
-                changed = orders.changed() => changed.context("the agent has stopped")?,
+                changed = role_rx.changed() => changed.context("the agent has stopped")?,
                 () = tokio::time::sleep(std::time::Duration::from_millis(20)) => {}
             }
         }
     };
-    tokio::time::timeout(READY_TIMEOUT, welcome).await.with_context(|| {
+    tokio::time::timeout(READY_TIMEOUT, role_wait).await.with_context(|| {
         if let Some(reason) = member.agent().rejection_reason() {
             return format!("the manager rejects this node: {reason}");
         }

@@ -84,11 +84,11 @@ pub async fn stream_progress(cluster: Cluster, sink: Sink<pb::RotationProgress>)
     loop {
         watch.mark_unchanged();
         let now = current_progress(&cluster.state());
-        let ended = !now.as_ref().is_ok_and(|now| now.rotating);
+        let is_finished = !now.as_ref().is_ok_and(|now| now.rotating);
         let is_change = now.as_ref().ok() != last.as_ref();
         last = now.as_ref().ok().cloned();
-        let is_gone = (is_change || ended) && sink.send(now).await.is_err();
-        if is_gone || ended {
+        let is_gone = (is_change || is_finished) && sink.send(now).await.is_err();
+        if is_gone || is_finished {
             return;
         }
         tokio::select! {

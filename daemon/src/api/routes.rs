@@ -45,11 +45,11 @@ pub(super) fn list_for(
         caller.require_in_scope(Action::ManageSettings).map_err(super::control::rejected)?;
         return list(state, request);
     }
-    let mut listed = list(state, request)?;
-    listed.routes.retain(|route| caller.sees(&route.service));
-    listed.warnings.retain(|warning| caller.sees(&warning.service));
-    listed.is_redirected &= !listed.routes.is_empty();
-    Ok(listed)
+    let mut response = list(state, request)?;
+    response.routes.retain(|route| caller.sees(&route.service));
+    response.warnings.retain(|warning| caller.sees(&warning.service));
+    response.is_redirected &= !response.routes.is_empty();
+    Ok(response)
 }
 
 fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutesResponse, Status> {
@@ -62,9 +62,9 @@ fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutes
         rswarm_control::admission::admit(state, &update, state.cluster_time())
             .map_err(super::control::rejected)?;
     }
-    let (all, (usable, _)) =
+    let (routed_services, (usable, _)) =
         (http::routed_services_with(state, &settings), host_certificates::load_all(state));
-    let inspector = RouteInspector::new(state, &settings, &all, &usable, clock::now());
+    let inspector = RouteInspector::new(state, &settings, &routed_services, &usable, clock::now());
     let mut webhooks = inspector.webhooks().map(|(sync, route, problem)| pb::RouteStatus {
         address: format!(
             "{}{}",
@@ -94,10 +94,11 @@ fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutes
         return Ok(explain_routing(state, &inspector, probe));
     }
     let before = if request.preview.is_some() { http::routed_services(state) } else { Vec::new() };
-    let mut warnings = settings_warnings(&before, &all);
+    let mut warnings = settings_warnings(&before, &routed_services);
     let before = before.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
     let served: BTreeSet<_> = before.filter_map(|(service, route)| route_identity(service, route)).collect();
-    let routes = all.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
+    let routes =
+        routed_services.iter().flat_map(|routed| routed.routes.iter().map(|route| (routed.service, route)));
     let routes = routes.map(|(service, route)| pb::RouteStatus {
         is_new: request.preview.is_some()
             && route_identity(service, route).is_some_and(|it| !served.contains(&it)),
@@ -109,7 +110,7 @@ fn list(state: &State, request: &pb::ListRoutesRequest) -> Result<pb::ListRoutes
             inspector.route_problem(service, route),
         )
     });
-    warnings.extend(cluster_warnings(state, &settings, &all, request.preview.is_some()));
+    warnings.extend(cluster_warnings(state, &settings, &routed_services, request.preview.is_some()));
     let warnings = warnings.into_iter().map(|(service, text)| Warning { service, text }).collect();
     Ok(pb::ListRoutesResponse {
         routes: routes.chain(webhooks).chain(web_ui).collect(),
@@ -138,13 +139,16 @@ fn explain_routing(state: &State, inspector: &RouteInspector<'_>, probe: &Probe)
     let get = Request::get(probe.is_tls, &probe.host, &probe.path);
     let peer = probe.client_ip.parse().unwrap_or(get.peer);
     let request = Request { query: &probe.query, method: &probe.method, peer, headers: &headers, ..get };
-    let routes = inspector.explain_request(&request).map(|found| {
-        let certificate = found.uses_tls.then(|| inspector.certificate_status(&probe.host));
-        let mut route = found.route.clone();
+    let routes = inspector.explain_request(&request).map(|explanation| {
+        let certificate = explanation.uses_tls.then(|| inspector.certificate_status(&probe.host));
+        let mut route = explanation.route.clone();
         route.middlewares.retain(|it| {
             !(probe.is_tls && matches!(it, Middleware::Redirect { to, .. } if *to == Redirect::https()))
         });
-        (status(state, &found.service.spec.name, &route, certificate, found.problem), found.is_redirected)
+        (
+            status(state, &explanation.service.spec.name, &route, certificate, explanation.problem),
+            explanation.is_redirected,
+        )
     });
     let (route, is_redirected) = routes.unzip();
     pb::ListRoutesResponse {

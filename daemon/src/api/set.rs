@@ -68,18 +68,18 @@ impl Control {
         let before = self.read_linearizable().await?;
         let repeated = is_repeated(&before, request_id);
         // The first attempt already created a release, and its rollback target may have been pruned since.
-        let former = match before.releases_of(&owner).pop().filter(|_| repeated) {
+        let target_release = match before.releases_of(&owner).pop().filter(|_| repeated) {
             Some(current) => current,
             None => find_release(&before, &owner, Some(to).filter(|to| *to != 0)).map_err(rejected)?,
         };
-        let operation =
-            AdmissionRequest::RollbackSet { owner, to: Some(former.number) }.with_abandon_data(abandon_data);
+        let operation = AdmissionRequest::RollbackSet { owner, to: Some(target_release.number) }
+            .with_abandon_data(abandon_data);
         let (_, _, commit) =
             self.commit(request_id, AdmissionRequest::By { author, request: Box::new(operation) }).await?;
         let after = self.unrestricted_state()?;
-        self.follow_stack_change(&before, &former.set.owner).await?;
-        let mut response = apply_set_response(&before, &after, commit, &former.set);
-        response.warnings.extend(rollback_warnings(&before, &after, &former.set));
+        self.follow_stack_change(&before, &target_release.set.owner).await?;
+        let mut response = apply_set_response(&before, &after, commit, &target_release.set);
+        response.warnings.extend(rollback_warnings(&before, &after, &target_release.set));
         Ok(pb::ApplySetResponse { repeated, ..response })
     }
 
@@ -127,12 +127,12 @@ impl Control {
             resolved.warnings.extend(volumes::missing_data_warnings(state, &service.spec, before));
             Ok::<_, Status>(resolved)
         });
-        let mut all = ResolvedImages::default();
+        let mut all_resolved = ResolvedImages::default();
         for ResolvedImages { images, warnings } in try_join_all(pinned).await? {
-            all.images.extend(images);
-            all.warnings.extend(warnings);
+            all_resolved.images.extend(images);
+            all_resolved.warnings.extend(warnings);
         }
-        Ok(all)
+        Ok(all_resolved)
     }
 }
 
@@ -185,19 +185,19 @@ pub(super) fn apply_set_response(
     response
 }
 
-/// Lists the apply sets of the `wanted` owners, or of all owners, with their latest releases.
-pub(super) fn list(state: &State, wanted: &[String]) -> Result<pb::ListSetsResponse, Status> {
-    let mut all = objects_by_owner(state);
+/// Lists the apply sets of the `owners` owners, or of all owners, with their latest releases.
+pub(super) fn list(state: &State, owners: &[String]) -> Result<pb::ListSetsResponse, Status> {
+    let mut by_owner = objects_by_owner(state);
     for release in state.releases() {
         // Include an owner whose last release was empty: it has no objects, but can still be rolled back.
-        all.entry(release.set.owner.clone()).or_default();
+        by_owner.entry(release.set.owner.clone()).or_default();
     }
-    if let Some(unknown) = wanted.iter().find(|owner| !all.contains_key(*owner)) {
+    if let Some(unknown) = owners.iter().find(|owner| !by_owner.contains_key(*owner)) {
         return Err(Status::not_found(format!("nothing is deployed under the name {unknown}")));
     }
-    let found = all.into_iter().filter(|(owner, _)| wanted.is_empty() || wanted.contains(owner));
+    let matching = by_owner.into_iter().filter(|(owner, _)| owners.is_empty() || owners.contains(owner));
     Ok(pb::ListSetsResponse {
-        sets: found.map(|(owner, owned)| summarize_set(state, owner, &owned)).collect(),
+        sets: matching.map(|(owner, owned)| summarize_set(state, owner, &owned)).collect(),
     })
 }
 

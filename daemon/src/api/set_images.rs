@@ -23,10 +23,13 @@ pub(super) fn keep_existing_digests(state: &State, set: &mut DeclaredSet, resolv
 fn keep_digests(spec: &mut ServiceSpec, before: &ServiceSpec) {
     let task = Arc::make_mut(&mut spec.task);
     for (index, container) in task.containers.iter_mut().enumerate() {
-        let Some(same) = before.task.matching_container(index, &container.name) else { continue };
-        if container.image == same.image && container.image_digest.is_none() && same.image_digest.is_some() {
-            container.image_digest.clone_from(&same.image_digest);
-            container.uses_private_images = same.uses_private_images;
+        let Some(previous) = before.task.matching_container(index, &container.name) else { continue };
+        if container.image == previous.image
+            && container.image_digest.is_none()
+            && previous.image_digest.is_some()
+        {
+            container.image_digest.clone_from(&previous.image_digest);
+            container.uses_private_images = previous.uses_private_images;
             // The platforms belong to the image with that digest.
             task.placement.platforms.clone_from(&before.task.placement.platforms);
         }

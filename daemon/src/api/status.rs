@@ -158,8 +158,8 @@ pub(super) fn count_problems(
     let mut response = pb::StatusResponse::default();
     manager_status(member, manager, caller, &mut response, SystemTime::now());
     mark_behind(member, &mut response);
-    let found = problems::collect_problems(member, caller, Some(state), &response.problems, None);
-    problems::add_to_status(&found, &mut response);
+    let problems = problems::collect_problems(member, caller, Some(state), &response.problems, None);
+    problems::add_to_status(&problems, &mut response);
     pb::CountProblemsResponse { counts: response.problem_counts }
 }
 
@@ -267,11 +267,11 @@ fn manager_status(
     response.tasks_running = rswarm_control::problems::running_task_count(&state);
     response.tasks_wanted = convergence::cluster_desired_count(&state);
 
-    let up = started_at.elapsed().unwrap_or_default();
-    let leaderless = raft.quorum_seen_at.map_or(up, |at| at.elapsed());
+    let uptime = started_at.elapsed().unwrap_or_default();
+    let leaderless = raft.quorum_seen_at.map_or(uptime, |at| at.elapsed());
     let missing = |member_id: rswarm_raft::RaftId| -> Option<Duration> {
         let last_contact = manager.cluster().log().last_contact(member_id);
-        let stale_for = last_contact.map_or(up, |at| Instant::now().saturating_duration_since(at));
+        let stale_for = last_contact.map_or(uptime, |at| Instant::now().saturating_duration_since(at));
         // Followers talk to each other only during elections, so contact with the leader counts as contact
         // with every manager.
         (member_id != raft.id && stale_for >= UNRESPONSIVE_AFTER).then(|| stale_for.min(leaderless))
@@ -391,18 +391,18 @@ fn node_problems(state: &State, response: &mut pb::StatusResponse) {
         );
     }
     for node in state.nodes().filter(|node| node.availability == Availability::Drain) {
-        let left = drain::remaining_tasks(state, node.id);
-        for task in left.iter().take(5) {
+        let remaining = drain::remaining_tasks(state, node.id);
+        for task in remaining.iter().take(5) {
             response.problems.push(format!(
                 "drained node {} still has task {}: {}",
                 node.hostname, task.name, task.message
             ));
         }
-        if left.len() > 5 {
+        if remaining.len() > 5 {
             response.problems.push(format!(
                 "drained node {} still has {} more tasks",
                 node.hostname,
-                left.len() - 5
+                remaining.len() - 5
             ));
         }
     }

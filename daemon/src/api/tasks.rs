@@ -97,13 +97,13 @@ impl pb::tasks_server::Tasks for Control {
         let allows_exited =
             matches!(&open.stream_kind, Some(StreamKind::Copy(stream_kind)) if !stream_kind.into);
         let (action, audited, detail) = describe_stream(&open)?;
-        let mut found = self.task_on_node(&open.task, action, allows_exited).await?;
-        self.audit_call(audited, &found.task.name(), found.audit_detail(detail));
-        let open = pb::EnterOpen { task: found.task.id.container(found.container).to_string(), ..open };
+        let mut target = self.task_on_node(&open.task, action, allows_exited).await?;
+        self.audit_call(audited, &target.task.name(), target.audit_detail(detail));
+        let open = pb::EnterOpen { task: target.task.id.container(target.container).to_string(), ..open };
         let first = pb::EnterInput { what: Some(Input::Open(open)) };
         let rest = tokio_stream::StreamExt::map_while(input, Result::ok);
-        let output = found.agent.enter(stream::iter([first]).chain(rest)).await;
-        let output = output.map_err(|status| found.with_node_name(status))?;
+        let output = target.agent.enter(stream::iter([first]).chain(rest)).await;
+        let output = output.map_err(|status| target.with_node_name(status))?;
         Ok(Response::new(Box::pin(output.into_inner())))
     }
 
@@ -131,22 +131,23 @@ impl pb::tasks_server::Tasks for Control {
             What::Commit => (Action::WriteImage, Some("task.commit")),
             What::Unspecified => return Err(unknown("what")),
         };
-        let mut found = self.task_on_node(&query.task, action, is_commit).await?;
+        let mut target = self.task_on_node(&query.task, action, is_commit).await?;
         if let Some(audited) = audited {
-            self.audit_call(audited, &found.task.name(), found.audit_detail(String::new()));
+            self.audit_call(audited, &target.task.name(), target.audit_detail(String::new()));
         }
         let mut query =
-            pb::TaskActionRequest { task: found.task.id.container(found.container).to_string(), ..query };
+            pb::TaskActionRequest { task: target.task.id.container(target.container).to_string(), ..query };
         if query.what() == What::Stop && query.grace_ns.is_none() {
-            let container = found.task.spec.containers.get(found.container);
-            query.grace_ns = container.map(|of| u64::try_from(of.stop_grace.as_nanos()).unwrap_or(u64::MAX));
+            let container = target.task.spec.containers.get(target.container);
+            query.grace_ns =
+                container.map(|spec| u64::try_from(spec.stop_grace.as_nanos()).unwrap_or(u64::MAX));
         }
         if is_commit {
             query.commit.get_or_insert_default();
         }
-        let namespace = image_access::commit_namespace(self.caller(), &found.task.service_name);
+        let namespace = image_access::commit_namespace(self.caller(), &target.task.service_name);
         let query = crate::image_namespace::request(query, namespace);
-        let response = match found.agent.ask(query).await {
+        let response = match target.agent.ask(query).await {
             Ok(response) => response.into_inner(),
             // The oldest nodes treat an unknown operation as a missing one.
             Err(status)
@@ -154,12 +155,12 @@ impl pb::tasks_server::Tasks for Control {
             {
                 return Err(Status::unimplemented(format!(
                     "node {} runs a version of rswarm that cannot commit tasks: upgrade it",
-                    found.node_name
+                    target.node_name
                 )));
             }
-            Err(status) => return Err(found.with_node_name(status)),
+            Err(status) => return Err(target.with_node_name(status)),
         };
-        let (task_name, node_name) = (found.task.name(), found.node_name);
+        let (task_name, node_name) = (target.task.name(), target.node_name);
         Ok(Response::new(pb::TaskActionResponse { task_name, node_name, ..response }))
     }
 }

@@ -33,9 +33,9 @@ pub(super) fn submission(caller: &Caller, digest: &str) -> pb::UploadSubmission 
 }
 
 pub(super) fn record_submission(submission: pb::UploadSubmission) {
-    let mut all = SUBMISSIONS.lock().unwrap_or_else(PoisonError::into_inner);
-    all.push_front(submission);
-    all.truncate(SUBMISSIONS_MAX);
+    let mut submissions = SUBMISSIONS.lock().unwrap_or_else(PoisonError::into_inner);
+    submissions.push_front(submission);
+    submissions.truncate(SUBMISSIONS_MAX);
 }
 
 pub(super) fn was_submitted_here(submission: &pb::UploadSubmission) -> bool {
@@ -53,9 +53,9 @@ pub(super) async fn was_submitted_anywhere(
     if was_submitted_here(&submission) {
         return true;
     }
-    let others: Vec<_> =
+    let other_managers: Vec<_> =
         state.nodes().filter(|node| node.role == Role::Manager && node.id != member.node).collect();
-    for node in others {
+    for node in other_managers {
         let query = async {
             let mut client = client(member.dialer(), &node.id.to_string(), &node.addr).await.ok()?;
             Some(client.was_submitted(submission.clone()).await.ok()?.into_inner().was_submitted)
@@ -108,7 +108,7 @@ pub(super) async fn check(member: &Arc<Member>, state: &State, request: &Request
 /// Returns once this manager and a majority of all managers have an upload. The rest keep fetching it.
 pub(super) async fn replicate_to_quorum(member: &Arc<Member>, state: &State, digest: &str) -> Result<()> {
     member.agent().upload_fetcher().ensure_present(digest).await?;
-    let others: Vec<&Arc<Node>> = state
+    let peers: Vec<&Arc<Node>> = state
         .nodes()
         .filter(|node| node.role == Role::Manager && node.raft.is_some() && node.id != member.node)
         .collect();
@@ -123,8 +123,8 @@ pub(super) async fn replicate_to_quorum(member: &Arc<Member>, state: &State, dig
             pulled.await.map(drop).map_err(|error| format!("{}: {error:#}", node.hostname))
         })
     };
-    let mut pulls: FuturesUnordered<_> = others.iter().map(pull).collect();
-    let (mut needed, mut reasons) = (others.len().div_ceil(2), Vec::new());
+    let mut pulls: FuturesUnordered<_> = peers.iter().map(pull).collect();
+    let (mut needed, mut reasons) = (peers.len().div_ceil(2), Vec::new());
     while needed > 0 {
         match pulls.next().await {
             Some(Ok(Ok(()))) => needed -= 1,
@@ -149,7 +149,7 @@ pub(super) async fn compare(
             let mut client = client(member.dialer(), &node.id.to_string(), &node.addr).await.ok()?;
             tokio::time::timeout(COMPARE_TIMEOUT, client.compare(request.clone())).await.ok()
         };
-        let why = match if node.status.is_lost() { None } else { query.await } {
+        let reason = match if node.status.is_lost() { None } else { query.await } {
             Some(Ok(response)) if response.get_ref().written.is_some() => return Ok(response.into_inner()),
             Some(Ok(response)) => {
                 last = response.into_inner();
@@ -159,7 +159,7 @@ pub(super) async fn compare(
             _ if request.manifest.is_empty() && !request.wants_base => "the node did not respond".to_owned(),
             _ => continue,
         };
-        bail!("cannot check volume {} on {}: {why}", request.volume, node.hostname);
+        bail!("cannot check volume {} on {}: {reason}", request.volume, node.hostname);
     }
     Ok(last)
 }

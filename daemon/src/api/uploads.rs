@@ -82,15 +82,15 @@ impl pb::uploads_server::Uploads for Uploads {
 
     async fn put_manifest(&self, request: Request<pb::UploadManifest>) -> Reply<pb::PutManifestResponse> {
         let caller = access::caller(&request)?;
-        let own =
+        let owned_digests =
             if caller.is_cluster_admin() { None } else { Some(own_digests(&self.state().await?, &caller)) };
         let (store, manifest) = (self.store()?, request.into_inner().manifest);
         let missing = blocking(move || {
             let digest = store.add_manifest(&manifest)?;
             let mut missing = store.missing_blobs(&digest)?;
-            if let Some(own) = own {
+            if let Some(owned_digests) = owned_digests {
                 record_submission(submission(&caller, &digest));
-                missing.extend(blobs_outside(&store, &digest, &own)?);
+                missing.extend(blobs_outside(&store, &digest, &owned_digests)?);
                 missing.sort();
                 missing.dedup();
             }
@@ -194,14 +194,14 @@ impl UploadTransfer for Uploads {
     }
 }
 
-/// The blobs of an upload that none of the `own` uploads has. They are requested even if another namespace has stored
+/// The blobs of an upload that none of the `owned_digests` uploads has. They are requested even if another namespace has stored
 /// them, so that the response does not reveal that.
-fn blobs_outside(store: &Store, digest: &str, own: &BTreeSet<String>) -> io::Result<Vec<String>> {
+fn blobs_outside(store: &Store, digest: &str, owned_digests: &BTreeSet<String>) -> io::Result<Vec<String>> {
     let manifest = store.manifest(digest)?;
     let mut blobs = manifest.blobs();
-    for known in own.iter().filter_map(|digest| store.manifest(digest).ok()) {
-        let known = known.blobs();
-        blobs.retain(|blob, _| !known.contains_key(blob));
+    for owned in owned_digests.iter().filter_map(|digest| store.manifest(digest).ok()) {
+        let owned = owned.blobs();
+        blobs.retain(|blob, _| !owned.contains_key(blob));
     }
     Ok(blobs.into_keys().map(str::to_owned).collect())
 }

@@ -12,13 +12,13 @@ impl Control {
     /// Queries the named nodes, or all nodes of the cluster.
     pub(super) async fn collect_usage(&self, request: pb::UsageRequest) -> Result<pb::UsageReport, Status> {
         let state = self.read_linearizable().await?;
-        let pb::UsageRequest { nodes: named, ask: node_request } = request;
+        let pb::UsageRequest { nodes: selected, ask: node_request } = request;
         let node_request = pb::UseRequest { namespace_seconds: 0, ..node_request.unwrap_or_default() };
-        let wanted = |node: &&Arc<Node>| match named.as_slice() {
+        let is_selected = |node: &&Arc<Node>| match selected.as_slice() {
             [] => node.status != NodeStatus::Left,
-            named => named.contains(&node.id.to_string()),
+            selected => selected.contains(&node.id.to_string()),
         };
-        let nodes: Vec<Arc<Node>> = state.nodes().filter(wanted).cloned().collect();
+        let nodes: Vec<Arc<Node>> = state.nodes().filter(is_selected).cloned().collect();
         // Skip nodes that are known to be down, since the request would only time out.
         let (down, nodes): (Vec<_>, Vec<_>) =
             nodes.into_iter().partition(|node| matches!(node.status, NodeStatus::Down | NodeStatus::Left));

@@ -68,8 +68,8 @@ pub(super) async fn import(
         anyhow::Ok(pb::ImportVolumeProgress { done: true, generation, ..progress.message() })
     };
     crate::background::spawn(async move {
-        let done = host_path::run(&source, work).await.map_err(Into::into).flatten();
-        let _ = sink.send(done.map_err(super::local::error_status)).await;
+        let result = host_path::run(&source, work).await.map_err(Into::into).flatten();
+        let _ = sink.send(result.map_err(super::local::error_status)).await;
     });
     Ok(stream_from_channel(responses))
 }

@@ -16,10 +16,11 @@ use std::sync::{Mutex, PoisonError};
 
 /// The names of tasks whose containers have the volume. Several containers of the same slot are listed once.
 fn tasks_using_volume(host_services: &HostServices, volume: &str) -> Vec<String> {
-    let has = |labels: &std::collections::BTreeMap<String, String>| {
+    let uses_volume = |labels: &std::collections::BTreeMap<String, String>| {
         labels.iter().any(|(key, value)| key.starts_with(LABEL_PREFIX) && value == volume)
     };
-    let containers = host_services.executor.list().into_iter().filter(|container| has(&container.labels));
+    let containers =
+        host_services.executor.list().into_iter().filter(|container| uses_volume(&container.labels));
     let names = containers.map(|it| it.labels.get("rswarm.task").cloned().unwrap_or(it.id));
     names.collect::<BTreeSet<String>>().into_iter().collect()
 }

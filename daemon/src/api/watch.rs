@@ -47,7 +47,7 @@ pub async fn stream_progress(
             Some(found) => found,
             None => (removal_progress(&state, service, removal), POLL_INTERVAL),
         };
-        let ended = !matches!(progress.state(), Reported::Converging | Reported::Running);
+        let is_finished = !matches!(progress.state(), Reported::Converging | Reported::Running);
         let delay = DELAY_PER_TASK * progress.tasks.len().saturating_sub(UNDELAYED_TASKS_MAX) as u32;
         // The wait would otherwise keep an old state in memory.
         drop(state);
@@ -57,7 +57,7 @@ pub async fn stream_progress(
             }
             last = Some(progress);
         }
-        if ended {
+        if is_finished {
             return;
         }
         if !delay.is_zero() {

@@ -154,10 +154,11 @@ impl Server {
         let mut inner = if is_grpc {
             access.connect(access.identity.clone())?
         } else {
-            let (near, far) = UnixStream::pair()?;
-            let sent = self.docker.send(DockerConnection { stream: far, access: access.clone() }).await;
+            let (local_end, remote_end) = UnixStream::pair()?;
+            let sent =
+                self.docker.send(DockerConnection { stream: remote_end, access: access.clone() }).await;
             sent.ok().context("the Docker API is not running")?;
-            near
+            local_end
         };
         let copy =
             tokio::io::copy_bidirectional_with_sizes(&mut stream, &mut inner, BUFFER_BYTES, BUFFER_BYTES);

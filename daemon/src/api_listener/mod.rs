@@ -96,10 +96,11 @@ fn reconcile_listener(
     member: &Member,
     state: &State,
 ) -> pb::ListenerStatus {
-    let own = daemon.host_services.config.api_addr.as_ref();
-    let mut status = pb::ListenerStatus { is_overridden: own.is_some(), ..Default::default() };
-    let wanted = state.cluster().and_then(|cluster| {
-        let text = Some(own.unwrap_or(&cluster.settings.access.api_addr)).filter(|text| !text.is_empty())?;
+    let addr_override = daemon.host_services.config.api_addr.as_ref();
+    let mut status = pb::ListenerStatus { is_overridden: addr_override.is_some(), ..Default::default() };
+    let desired = state.cluster().and_then(|cluster| {
+        let text = Some(addr_override.unwrap_or(&cluster.settings.access.api_addr))
+            .filter(|text| !text.is_empty())?;
         let (identity, ip) = (member.identity(), |addr: &str| Some(addr.parse::<SocketAddr>().ok()?.ip()));
         Some((
             cluster,
@@ -107,7 +108,7 @@ fn reconcile_listener(
             ip(&identity.advertise_addr)?,
         ))
     });
-    let Some((cluster, addr, advertised)) = wanted else {
+    let Some((cluster, addr, advertised)) = desired else {
         *listener = None;
         return status;
     };

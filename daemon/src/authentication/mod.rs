@@ -32,13 +32,13 @@ pub fn authenticate_bearer(state: &State, connection: &Identity, header: &str) -
     }
     let token = bearer.map_or("", |(_, token)| token).parse::<AccessToken>();
     let token = token.map_err(|error| reject(connection, "auth.token", "", &error.to_string()))?;
-    let fail = |why: &str| reject(connection, "auth.token", &token.name, why);
+    let fail = |reason: &str| reject(connection, "auth.token", &token.name, reason);
     if token.kind != TokenKind::Api {
         return Err(fail("this is a one-time token; use it with `rswarm auth login`"));
     }
     let (now, ca_hash) = (now(), certificates::ca_hash(state)?);
     let identity = accounts::token_identity(state, &token.name, &token.secret_hash(), &ca_hash, now);
-    let identity = with_origin(identity.map_err(|why| fail(&why))?, connection);
+    let identity = with_origin(identity.map_err(|reason| fail(&reason))?, connection);
     token_uses::record_use(identity.generation, now);
     connections::set_client(connection.generation, &identity);
     Ok(identity)
@@ -46,10 +46,10 @@ pub fn authenticate_bearer(state: &State, connection: &Identity, header: &str) -
 
 fn authenticate_cookie(state: &State, connection: &Identity, cookie: &str) -> Result<Identity, Status> {
     // Every open tab of a browser that has logged out gets here, so this is not audited as a failed login.
-    let ended = || Status::unauthenticated("the browser session has ended");
-    let token = BrowserToken::parse(cookie).ok_or_else(ended)?;
+    let expired_error = || Status::unauthenticated("the browser session has ended");
+    let token = BrowserToken::parse(cookie).ok_or_else(expired_error)?;
     let hash = bind_to_root(state, &hash_secret(token.secret))?;
-    let identity = accounts::browser_identity(state, token.account, &hash).ok_or_else(ended)?;
+    let identity = accounts::browser_identity(state, token.account, &hash).ok_or_else(expired_error)?;
     let account = state.account(token.account).filter(|account| account.is(AccountKind::Token));
     if let Some(token) = account.and_then(|account| account.token.as_ref()) {
         token_uses::record_use(token.id, now());
@@ -69,7 +69,7 @@ pub fn with_origin(identity: Identity, origin: &Identity) -> Identity {
 
 /// Counts and audits a failed attempt. Beyond the limit, a failure gets no explanation and no audit record. Valid
 /// credentials keep working: secrets are too long to guess, and a whole office may share one address.
-pub fn reject(client: &Identity, action: &str, object: &str, why: &str) -> Status {
+pub fn reject(client: &Identity, action: &str, object: &str, reason: &str) -> Status {
     if !FAILURES.try_acquire(&client.address, Instant::now()) {
         let address = &client.address;
         return Status::resource_exhausted(format!(
@@ -78,10 +78,10 @@ pub fn reject(client: &Identity, action: &str, object: &str, why: &str) -> Statu
     }
     audit_queue::push(AuditRecord {
         denied: true,
-        detail: why.into(),
+        detail: reason.into(),
         ..audit::record(client, action, "", object)
     });
-    Status::unauthenticated(why)
+    Status::unauthenticated(reason)
 }
 
 /// Whether the client's address has used up its failed attempts.

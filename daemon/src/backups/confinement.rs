@@ -61,8 +61,15 @@ pub(crate) fn isolate_process(
         setuid(Uid::from_raw(user))?;
     }
     // In a user namespace with a single UID, the process is still root.
-    let none = CapabilitySet::empty();
-    set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })?;
+    let no_capabilities = CapabilitySet::empty();
+    set_capabilities(
+        None,
+        CapabilitySets {
+            effective: no_capabilities,
+            permitted: no_capabilities,
+            inheritable: no_capabilities,
+        },
+    )?;
     Ok(set_no_new_privs(true)?)
 }
 

@@ -81,9 +81,9 @@ impl Repository {
             Some(mut store) => {
                 let operation = Some(pb::repository_request::Operation::ListVolumes(Default::default()));
                 let response = store.call(pb::RepositoryRequest { operation, ..Default::default() }).await;
-                let listed =
+                let listing =
                     files::into_result(response).map_err(|error| sanitized_error(&error.to_string()))?;
-                listed.files.into_iter().map(|file| file.path).collect()
+                listing.files.into_iter().map(|file| file.path).collect()
             }
         };
         volumes.iter_mut().for_each(|name| *name = name_of_file(name));

@@ -46,13 +46,13 @@ pub struct PeerNodes {
 }
 
 impl PeerNodes {
-    /// Creates a blob source for node `me`, which reaches its peers through this dialer.
+    /// Creates a blob source for node `local_node`, which reaches its peers through this dialer.
     pub fn new(
-        me: NodeId,
+        local_node: NodeId,
         dialer: Arc<Dialer>,
         managers: Box<dyn Fn() -> Vec<ManagerAddr> + Send + Sync>,
     ) -> Self {
-        Self { local_node_id: me.to_string(), dialer, managers, unresponsive: Mutex::default() }
+        Self { local_node_id: local_node.to_string(), dialer, managers, unresponsive: Mutex::default() }
     }
 
     fn client(&self, node: &str, addr: &str) -> Option<BlobsClient<Channel>> {
@@ -65,12 +65,12 @@ impl PeerNodes {
             let mut client = self.client(&source.node, &source.addr)?;
             let requested = pb::BlobList { digests: vec![digest.to_string()] };
             let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.have(requested)).await.ok()?.ok()?;
-            let has = response.into_inner().digests.iter().any(|had| had == digest.as_str());
-            has.then_some((source.node, source.addr))
+            let has_blob = response.into_inner().digests.iter().any(|stored| stored == digest.as_str());
+            has_blob.then_some((source.node, source.addr))
         });
-        let mut found = requested.collect::<FuturesUnordered<_>>().filter_map(std::future::ready).boxed();
-        let Some(first) = found.next().await else { return Vec::new() };
-        let mut holders: Vec<_> = found.take_until(tokio::time::sleep(STRAGGLER_TIMEOUT)).collect().await;
+        let mut responses = requested.collect::<FuturesUnordered<_>>().filter_map(std::future::ready).boxed();
+        let Some(first) = responses.next().await else { return Vec::new() };
+        let mut holders: Vec<_> = responses.take_until(tokio::time::sleep(STRAGGLER_TIMEOUT)).collect().await;
         holders.push(first);
         // Sorted differently on each node, to spread the load.
         holders.sort_by_cached_key(|(node, _)| {
@@ -89,30 +89,36 @@ impl PeerNodes {
         let unreachable = || tonic::Status::unavailable("the manager is unreachable");
         let mut client = self.client(&manager.node, &manager.addr).ok_or_else(unreachable)?;
         let (requests, request_queue) = mpsc::channel(3);
-        let wanted = pb::BlobWanted { digest: digest.to_string(), except: except.iter().cloned().collect() };
-        let _ = requests.send(pb::BlobTurn { what: Some(What::Wanted(wanted)) }).await;
+        let blob_request =
+            pb::BlobWanted { digest: digest.to_string(), except: except.iter().cloned().collect() };
+        let _ = requests.send(pb::BlobTurn { what: Some(What::Wanted(blob_request)) }).await;
         let mut responses = client.turn(ReceiverStream::new(request_queue)).await?.into_inner();
-        let gone = || tonic::Status::unavailable("the manager closed the stream");
+        let closed_error = || tonic::Status::unavailable("the manager closed the stream");
         let pb::BlobPlaces { places: sources, certain, hears_coming } =
-            responses.message().await?.ok_or_else(gone)?;
+            responses.message().await?.ok_or_else(closed_error)?;
         let sources = match certain {
             true => sources.into_iter().map(|source| (source.node, source.addr)).collect(),
             false => self.find_holders(digest, sources).await,
         };
         let notifier = requests.clone();
-        let coming = move || {
+        let notify_started = move || {
             if hears_coming {
                 // The channel has capacity: this is the second of at most three messages.
                 let _ = notifier.try_send(pb::BlobTurn { what: Some(What::Coming(true)) });
             }
         };
-        Ok(DownloadPermit::new(sources, (requests, responses), coming, |(requests, mut responses)| {
-            crate::background::spawn(async move {
-                let _ = requests.send(pb::BlobTurn { what: Some(What::Fetched(true)) }).await;
-                // Wait for the response, because dropping the call now could lose the last message.
-                let _ = tokio::time::timeout(RESPONSE_TIMEOUT, responses.message()).await;
-            });
-        }))
+        Ok(DownloadPermit::new(
+            sources,
+            (requests, responses),
+            notify_started,
+            |(requests, mut responses)| {
+                crate::background::spawn(async move {
+                    let _ = requests.send(pb::BlobTurn { what: Some(What::Fetched(true)) }).await;
+                    // Wait for the response, because dropping the call now could lose the last message.
+                    let _ = tokio::time::timeout(RESPONSE_TIMEOUT, responses.message()).await;
+                });
+            },
+        ))
     }
 }
 

@@ -148,9 +148,9 @@ impl ImageReplicator {
                     }
                     Err(error) => {
                         tracing::info!(image = wanted.reference.familiar_string(), %error, "cannot replicate an image yet");
-                        let (due, pause) = failed.entry(wanted.key()).or_insert((now, RETRY_INTERVAL));
-                        *due = Instant::now() + *pause;
-                        *pause = (*pause * 2).min(RETRY_INTERVAL_MAX);
+                        let (due, delay) = failed.entry(wanted.key()).or_insert((now, RETRY_INTERVAL));
+                        *due = Instant::now() + *delay;
+                        *delay = (*delay * 2).min(RETRY_INTERVAL_MAX);
                     }
                 }
                 continue;
@@ -179,9 +179,9 @@ impl ImageReplicator {
                     .push((image.reference.clone(), image.has_name));
             }
             let mut missing = Vec::new();
-            for (namespace, all) in by_namespace {
-                let found = images.in_namespace(namespace.as_deref()).find_missing_images(&all)?;
-                missing.extend(found.into_iter().map(|reference| (namespace.clone(), reference)));
+            for (namespace, references) in by_namespace {
+                let absent = images.in_namespace(namespace.as_deref()).find_missing_images(&references)?;
+                missing.extend(absent.into_iter().map(|reference| (namespace.clone(), reference)));
             }
             Ok(wanted.into_iter().filter(|wanted| missing.contains(&wanted.key())).collect())
         };
@@ -233,9 +233,9 @@ impl ImageReplicator {
     /// Whether enough of the disk stays free after adding an image of this size.
     fn has_disk_space(&self, bytes: u64) -> bool {
         let Ok(disk) = rustix::fs::statvfs(self.images.directory()) else { return true };
-        let (free, all) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
+        let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
         free.saturating_sub(bytes.saturating_mul(DISK_SPACE_FACTOR))
-            > (all / FREE_SPACE_DIVISOR).min(RESERVED_BYTES_MAX)
+            > (total / FREE_SPACE_DIVISOR).min(RESERVED_BYTES_MAX)
     }
 }
 
@@ -269,15 +269,15 @@ pub fn parse_reference(image: &RetainedImage) -> Option<Reference> {
 /// The image to copy, if it has a digest, with a platform on which it can run.
 fn wanted_image(image: &RetainedImage) -> Option<WantedImage> {
     let reference = parse_reference(image).filter(|reference| reference.digest().is_some())?;
-    let ours = Platform::host();
+    let host_platform = Platform::host();
     let runs_here = |platform: &&rswarm_control::model::Platform| {
-        platform.os == ours.os && platform.arch == ours.architecture
+        platform.os == host_platform.os && platform.arch == host_platform.architecture
     };
     let platform = match image.platforms.first() {
         Some(first) if !image.platforms.iter().any(|platform| runs_here(&platform)) => {
             format!("{}/{}", first.os, first.arch).parse().ok()?
         }
-        _ => ours,
+        _ => host_platform,
     };
     let (has_name, is_current) =
         (image.is_newest && reference.tag().is_some(), image.last_requested_at.is_some());

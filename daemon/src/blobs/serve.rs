@@ -69,26 +69,27 @@ impl pb::blobs_server::Blobs for Blobs {
         let slot = self.watch_permits.clone().try_acquire_owned();
         let slot = slot.map_err(|_| Status::resource_exhausted("too many blobs are being fetched"))?;
         let mut input = request.into_inner();
-        let Some(pb::BlobTurn { what: Some(What::Wanted(wanted)) }) = input.message().await? else {
+        let Some(pb::BlobTurn { what: Some(What::Wanted(blob_request)) }) = input.message().await? else {
             return Err(Status::invalid_argument("the first message must specify the blob"));
         };
-        let digest = digest(&wanted.digest)?;
-        if wanted.except.len() > EXCEPT_MAX {
+        let digest = digest(&blob_request.digest)?;
+        if blob_request.except.len() > EXCEPT_MAX {
             return Err(Status::invalid_argument(format!(
                 "the request excludes too many nodes (maximum {EXCEPT_MAX})"
             )));
         }
-        let except: BTreeSet<NodeId> = wanted.except.iter().filter_map(|node| node.parse().ok()).collect();
+        let except: BTreeSet<NodeId> =
+            blob_request.except.iter().filter_map(|node| node.parse().ok()).collect();
         let busy = |_| Status::resource_exhausted("too many blobs are being fetched");
         let requested = self.scheduler.request_permit(node, &digest, except.clone()).map_err(busy)?;
         let (sender, receiver) = mpsc::channel(1);
         crate::background::spawn(async move {
             let _slot = slot;
-            let mut turn: DownloadPermit = tokio::select! {
+            let mut permit: DownloadPermit = tokio::select! {
                 () = sender.closed() => return,
-                turn = requested => match turn { Ok(turn) => turn, Err(_) => return },
+                permit = requested => match permit { Ok(permit) => permit, Err(_) => return },
             };
-            let places = blob_sources(&manager.cluster().state(), &turn, &digest, node, &except);
+            let places = blob_sources(&manager.cluster().state(), &permit, &digest, node, &except);
             if sender.send(Ok(places)).await.is_err() {
                 return;
             }
@@ -98,9 +99,9 @@ impl pb::blobs_server::Blobs for Blobs {
                     received = input.message() => received,
                 };
                 match received {
-                    Ok(Some(pb::BlobTurn { what: Some(What::Coming(true)) })) => turn.mark_relaying(),
+                    Ok(Some(pb::BlobTurn { what: Some(What::Coming(true)) })) => permit.mark_relaying(),
                     Ok(Some(pb::BlobTurn { what: Some(What::Fetched(true)) })) => {
-                        turn.is_complete = true;
+                        permit.is_complete = true;
                         return;
                     }
                     _ => return,
@@ -115,11 +116,11 @@ impl pb::blobs_server::Blobs for Blobs {
         if requested.len() > DIGESTS_MAX {
             return Err(Status::invalid_argument(format!("too many digests (maximum {DIGESTS_MAX})")));
         }
-        let wanted = requested.iter().map(|text| digest(text)).collect::<Result<Vec<_>, _>>()?;
+        let parsed_digests = requested.iter().map(|text| digest(text)).collect::<Result<Vec<_>, _>>()?;
         let images = self.images.clone();
         let check = move || {
-            let here = wanted.iter().filter(|digest| images.open_blob(digest).is_ok());
-            here.map(ToString::to_string).collect()
+            let available = parsed_digests.iter().filter(|digest| images.open_blob(digest).is_ok());
+            available.map(ToString::to_string).collect()
         };
         let digests = crate::background::spawn_blocking(check).await;
         let digests = digests.map_err(|_| Status::internal("the image store panicked"))?;
@@ -139,10 +140,10 @@ impl pb::blobs_server::Blobs for Blobs {
                 None => images.open_blob(&digest).map(LocalBlob::Whole).map_err(|_| error),
             },
         };
-        let found = crate::background::spawn_blocking(open).await;
-        let found = found.map_err(|_| Status::internal("the image store panicked"))?;
+        let opened = crate::background::spawn_blocking(open).await;
+        let opened = opened.map_err(|_| Status::internal("the image store panicked"))?;
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        let mut file = match found.map_err(|error| Status::not_found(error.to_string()))? {
+        let mut file = match opened.map_err(|error| Status::not_found(error.to_string()))? {
             LocalBlob::Whole(file) => file,
             LocalBlob::Coming(arriving) => {
                 crate::background::spawn(async move {
@@ -220,17 +221,18 @@ async fn relay_blob(arriving: IncomingBlob, to: &mpsc::Sender<Result<pb::BlobChu
 /// Waits until more than `sent` bytes of the blob have arrived, a full chunk if possible, or until
 /// [`KEEPALIVE_INTERVAL`] has passed. Returns `None` if the transfer has failed.
 async fn wait_for_more(so_far: &mut watch::Receiver<BlobProgress>, sent: u64) -> Option<BlobProgress> {
-    let more = async { so_far.wait_for(|it| it.is_complete || it.bytes > sent).await.map(|it| *it).ok() };
-    let available = match tokio::time::timeout(KEEPALIVE_INTERVAL, more).await {
+    let next_progress =
+        async { so_far.wait_for(|it| it.is_complete || it.bytes > sent).await.map(|it| *it).ok() };
+    let available = match tokio::time::timeout(KEEPALIVE_INTERVAL, next_progress).await {
         Ok(available) => available?,
         Err(_) => return Some(BlobProgress { bytes: sent, is_complete: false }),
     };
-    let enough = |it: &BlobProgress| it.is_complete || it.bytes >= sent + CHUNK_BYTES as u64;
-    if enough(&available) {
+    let has_full_chunk = |it: &BlobProgress| it.is_complete || it.bytes >= sent + CHUNK_BYTES as u64;
+    if has_full_chunk(&available) {
         return Some(available);
     }
     // Batch several packets before forwarding them, but wait only briefly.
-    let gathered = async { so_far.wait_for(enough).await.map(|it| *it).ok() };
+    let gathered = async { so_far.wait_for(has_full_chunk).await.map(|it| *it).ok() };
     match tokio::time::timeout(BATCH_WINDOW, gathered).await {
         Ok(available) => available,
         Err(_) => Some(*so_far.borrow()),
@@ -240,31 +242,33 @@ async fn wait_for_more(so_far: &mut watch::Receiver<BlobProgress>, sent: u64) ->
 /// The nodes to ask for a blob: its known holders, or else a sample of other nodes.
 fn blob_sources(
     state: &State,
-    turn: &DownloadPermit,
+    permit: &DownloadPermit,
     digest: &Digest,
-    me: NodeId,
+    local_node: NodeId,
     except: &BTreeSet<NodeId>,
 ) -> pb::BlobPlaces {
-    let place = |node: NodeId, addr: &str| pb::BlobPlace { node: node.to_string(), addr: addr.to_owned() };
-    let known = turn.holders.iter().filter_map(|holder| state.node(*holder));
-    let places: Vec<_> = known.map(|node| place(node.id, &node.addr)).collect();
+    let to_source =
+        |node: NodeId, addr: &str| pb::BlobPlace { node: node.to_string(), addr: addr.to_owned() };
+    let holders = permit.holders.iter().filter_map(|holder| state.node(*holder));
+    let places: Vec<_> = holders.map(|node| to_source(node.id, &node.addr)).collect();
     if !places.is_empty() {
         return pb::BlobPlaces { places, certain: true, hears_coming: true };
     }
     let ready = state.nodes().filter(|node| node.status == NodeStatus::Ready);
-    let mut others: Vec<_> = ready.filter(|node| node.id != me && !except.contains(&node.id)).collect();
-    if others.len() > CANDIDATES_MAX {
+    let mut other_nodes: Vec<_> =
+        ready.filter(|node| node.id != local_node && !except.contains(&node.id)).collect();
+    if other_nodes.len() > CANDIDATES_MAX {
         // A manager or a node that builds images may have the only copy. The rest of the selection differs for each
         // blob, so that no other node is asked for all blobs.
         let labels = state.services().filter_map(|service| service.desired_spec().labels.get(BUILT_ON_LABEL));
         let builders: BTreeSet<NodeId> = labels.filter_map(|node| node.parse().ok()).collect();
-        others.sort_by_cached_key(|node| {
+        other_nodes.sort_by_cached_key(|node| {
             let is_likely = node.role == Role::Manager || builders.contains(&node.id);
             (!is_likely, super::rendezvous_rank(digest, &node.id.to_string()))
         });
-        others.truncate(CANDIDATES_MAX);
+        other_nodes.truncate(CANDIDATES_MAX);
     }
-    let places = others.into_iter().map(|node| place(node.id, &node.addr)).collect();
+    let places = other_nodes.into_iter().map(|node| to_source(node.id, &node.addr)).collect();
     pb::BlobPlaces { places, certain: false, hears_coming: true }
 }
 

@@ -120,9 +120,9 @@ async fn not_in_registries(
             state,
             image.namespace.as_deref(),
         );
-        let found = host.images.resolve_remote(&reference, &registries).await;
+        let resolved = host.images.resolve_remote(&reference, &registries).await;
         let is_there =
-            found.is_ok_and(|found| reference.digest().is_none_or(|digest| *digest == found.digest));
+            resolved.is_ok_and(|resolved| reference.digest().is_none_or(|digest| *digest == resolved.digest));
         (!is_there).then_some((image, reference))
     });
     let results: Vec<_> = stream::iter(lookups).buffered(CONCURRENT_LOOKUPS).collect().await;

@@ -52,7 +52,8 @@ pub(crate) async fn measure_disks(config: &Config) -> Vec<(PathBuf, DiskUsage)> 
         let nearest = state_dir.ancestors().find(|path| path.exists()).map(Path::to_path_buf);
         let mut devices = BTreeSet::new();
         let paths = nearest.into_iter().chain(STATE_SUBDIRECTORIES.map(|part| state_dir.join(part)));
-        let distinct = paths.filter(|path| path.metadata().is_ok_and(|found| devices.insert(found.dev())));
+        let distinct =
+            paths.filter(|path| path.metadata().is_ok_and(|metadata| devices.insert(metadata.dev())));
         distinct.filter_map(|path| disk_usage(&path).map(|usage| (path, usage))).collect()
     });
     measured.await.unwrap_or_default()

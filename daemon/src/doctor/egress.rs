@@ -95,19 +95,19 @@ fn unreachable_target(target: &str, error: &str) -> ProbeResult {
 
 /// Resolves a name to an IPv4 address, since container networks are IPv4-only.
 async fn resolve(name: &str) -> Result<SocketAddr> {
-    let found = tokio::time::timeout(TIMEOUT * 2, tokio::net::lookup_host(name)).await;
-    found.context("the DNS lookup timed out")??.find(SocketAddr::is_ipv4).context("it has no IPv4 address")
+    let result = tokio::time::timeout(TIMEOUT * 2, tokio::net::lookup_host(name)).await;
+    result.context("the DNS lookup timed out")??.find(SocketAddr::is_ipv4).context("it has no IPv4 address")
 }
 
 async fn resolvers() -> Vec<SocketAddr> {
-    let mut found = Vec::new();
+    let mut results = Vec::new();
     for path in RESOLV_CONFS {
         let text = tokio::fs::read_to_string(path).await.unwrap_or_default();
         let servers =
             text.lines().filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next());
-        found.extend(
+        results.extend(
             servers.filter_map(|ip| ip.parse::<Ipv4Addr>().ok()).map(|ip| SocketAddr::from((ip, 53))),
         );
     }
-    found
+    results
 }

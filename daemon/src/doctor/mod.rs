@@ -133,11 +133,11 @@ async fn pre_join_checks(listen: SocketAddr, target: &EgressTarget, peers: &[Soc
 }
 
 /// The node's conditions that no check covers, such as overlay conditions.
-fn unchecked_conditions(member: &NodeFacts, found: &[Check]) -> Vec<Check> {
+fn unchecked_conditions(member: &NodeFacts, checks: &[Check]) -> Vec<Check> {
     let is_new = |condition: &&NodeCondition| {
         // Skip the kinds that were just rechecked: the stored conditions can be a few seconds old.
         let is_checked = matches!(condition.kind(), Kind::Disk | Kind::Cgroup | Kind::Kernel | Kind::Clock);
-        !is_checked && found.iter().all(|check| check.message != condition.message)
+        !is_checked && checks.iter().all(|check| check.message != condition.message)
     };
     member
         .conditions

@@ -46,14 +46,14 @@ pub(super) async fn check_member(member: &NodeFacts) -> Vec<Check> {
     let (port, local) = (member.port, member.local_ip);
     let mut checks: Vec<Check> = port_in_use_conditions(&member.gateway)
         .into_iter()
-        .map(|found| failed_check(PORTS_CHECK, found))
+        .map(|finding| failed_check(PORTS_CHECK, finding))
         .collect();
     checks.push(passed_check(PORTS_CHECK, format!("the daemon listens on TCP and UDP port {port}")));
     match inspect().await {
         Err(reason) => checks.push(skipped_check(FIREWALL_CHECK, reason)),
         Ok(firewall) => {
             checks.extend(
-                blocked_gateway_ports(&firewall, member).map(|found| failed_check(FIREWALL_CHECK, found)),
+                blocked_gateway_ports(&firewall, member).map(|finding| failed_check(FIREWALL_CHECK, finding)),
             );
             checks.push(match blocked_cluster_port(&firewall, port, local) {
                 Some(condition) if member.has_peers => failed_check(FIREWALL_CHECK, condition),

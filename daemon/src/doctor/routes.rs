@@ -10,10 +10,11 @@ pub(crate) const CHECK_NAME: &str = "subnets";
 
 /// Reads the host's routes; `None` if querying the kernel fails.
 pub(crate) async fn read() -> Option<Vec<Subnet>> {
-    let found =
+    let subnets =
         host::subnets().await.inspect_err(|error| tracing::warn!(%error, "cannot read the host's routes"));
-    let found = found.ok()?.into_iter().filter_map(|route| Subnet::new(route.address, route.prefix_len).ok());
-    Some(conditions::widest_routes(found))
+    let subnets =
+        subnets.ok()?.into_iter().filter_map(|route| Subnet::new(route.address, route.prefix_len).ok());
+    Some(conditions::widest_routes(subnets))
 }
 
 /// Checks that the default address pools have a subnet outside the routes.

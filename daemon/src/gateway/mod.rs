@@ -68,11 +68,11 @@ pub struct TableInputs {
 
 /// Waits until the assignment's certificates, files or settings change. Returns false if the channel has closed.
 async fn assignment_changed(assignment: &mut watch::Receiver<Arc<Assignment>>, current: &Assignment) -> bool {
-    let differs = |it: &Arc<Assignment>| {
+    let has_changed = |it: &Arc<Assignment>| {
         (&it.certificate_ids, &it.route_files, &it.gateway)
             != (&current.certificate_ids, &current.route_files, &current.gateway)
     };
-    assignment.wait_for(differs).await.is_ok()
+    assignment.wait_for(has_changed).await.is_ok()
 }
 
 /// Reconciles this node's gateway with the cluster state.
@@ -156,10 +156,10 @@ impl GatewayReconciler {
             let wanted = inputs.table.routes.borrow_and_update().clone();
             let assignment = inputs.assignment.borrow().clone();
             let read = |id: &PayloadId| Some(Certificate { name: id.to_string(), pem: (inputs.read)(*id)? });
-            let own = &assignment.route_files.own_certificates;
+            let custom_certificates = &assignment.route_files.own_certificates;
             let certificates = [
-                assignment.certificate_ids.difference(own).filter_map(read).collect(),
-                own.iter().filter_map(read).collect(),
+                assignment.certificate_ids.difference(custom_certificates).filter_map(read).collect(),
+                custom_certificates.iter().filter_map(read).collect(),
             ];
             let unreachable_nodes = unreachable.nodes();
             let mut routes = wanted.without_nodes(&unreachable_nodes);
@@ -178,7 +178,8 @@ impl GatewayReconciler {
                 }
             }
             let sent_at = Instant::now();
-            let taken: BTreeSet<_> = self.port_status.borrow().unavailable.keys().copied().collect();
+            let unavailable_ports: BTreeSet<_> =
+                self.port_status.borrow().unavailable.keys().copied().collect();
             tokio::select! {
                 changed = inputs.table.routes.changed() => if changed.is_err() { return },
                 is_open = assignment_changed(&mut inputs.assignment, &assignment), if is_assigned => if !is_open { return },
@@ -191,7 +192,7 @@ impl GatewayReconciler {
                     }
                 }
                 () = unreachable.changed(overlay, &unreachable_nodes) => {}
-                () = wakeups::wait_for_free_address(&taken), if !taken.is_empty() => {}
+                () = wakeups::wait_for_free_address(&unavailable_ports), if !unavailable_ports.is_empty() => {}
                 () = sleep(RETRY_DELAY), if followed.is_err() => {}
             }
         }
@@ -233,15 +234,15 @@ impl GatewayReconciler {
         };
         if !self.running.as_ref().is_some_and(is_current) || wanted.ports.is_empty() {
             // The old gateway's queued requests need the current tasks, but another version might reject the table.
-            if let Some(former) = &mut self.running
-                && former.send_table(&table).await.is_err()
+            if let Some(process) = &mut self.running
+                && process.send_table(&table).await.is_err()
             {
                 self.running = None;
                 self.running = self.find().await;
             }
             let mut ports = match self.running.take() {
-                Some(former) => {
-                    former.drain().await.context("the previous gateway did not release its ports")?
+                Some(process) => {
+                    process.drain().await.context("the previous gateway did not release its ports")?
                 }
                 None => Listeners::new(),
             };

@@ -24,16 +24,21 @@ pub(super) fn listen_addresses(port: u16) -> [SocketAddr; 2] {
 }
 
 /// Opens the sockets for the wanted ports that are not `open` yet.
-pub(super) fn open_missing(wanted: &BTreeSet<u16>, open: &BTreeSet<SocketAddr>) -> (Listeners, PortStatus) {
+pub(super) fn open_missing(
+    desired_ports: &BTreeSet<u16>,
+    open: &BTreeSet<SocketAddr>,
+) -> (Listeners, PortStatus) {
     let (mut listeners, mut unavailable) = (Listeners::new(), BTreeMap::new());
-    for addr in wanted.iter().flat_map(|port| listen_addresses(*port)).filter(|addr| !open.contains(addr)) {
+    for addr in
+        desired_ports.iter().flat_map(|port| listen_addresses(*port)).filter(|addr| !open.contains(addr))
+    {
         match sockets::listen(addr) {
             Ok(listener) => drop(listeners.insert(addr, listener)),
             Err(error) if addr.is_ipv6() && sockets::lacks_ipv6(&error) => {}
             Err(error) => drop(unavailable.insert(addr, error.to_string())),
         }
     }
-    (listeners, PortStatus { required_ports: wanted.clone(), unavailable })
+    (listeners, PortStatus { required_ports: desired_ports.clone(), unavailable })
 }
 
 /// The sockets that a former gateway has handed over.

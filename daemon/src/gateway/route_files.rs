@@ -22,13 +22,13 @@ impl FileCache {
         files: &RouteFiles,
         read: &dyn Fn(PayloadId) -> Option<String>,
     ) {
-        let mut former = std::mem::take(self);
+        let mut previous = std::mem::take(self);
         let load = |name: &String,
                     ids: &BTreeMap<String, PayloadId>,
-                    former: &mut BTreeMap<_, _>,
+                    previous: &mut BTreeMap<_, _>,
                     now: &mut BTreeMap<String, String>| {
             if !now.contains_key(name) {
-                let text = ids.get(name).and_then(|id| read(*id)).or_else(|| former.remove(name))?;
+                let text = ids.get(name).and_then(|id| read(*id)).or_else(|| previous.remove(name))?;
                 now.insert(name.clone(), text);
             }
             now.get(name).cloned()
@@ -38,7 +38,8 @@ impl FileCache {
             match middleware {
                 Middleware::BasicAuth(auth) => {
                     let Some(name) = &auth.secret else { continue };
-                    let file = load(name, &files.password_files, &mut former.passwords, &mut self.passwords);
+                    let file =
+                        load(name, &files.password_files, &mut previous.passwords, &mut self.passwords);
                     match htpasswd::parse(&file.unwrap_or_default()) {
                         Ok(users) => auth.users = users,
                         Err(reason) => *middleware = Middleware::Blocked(format!("secret {name}: {reason}")),
@@ -46,7 +47,7 @@ impl FileCache {
                 }
                 Middleware::Maintenance(page) => {
                     let Some(name) = &page.config else { continue };
-                    page.html = load(name, &files.maintenance_pages, &mut former.pages, &mut self.pages)
+                    page.html = load(name, &files.maintenance_pages, &mut previous.pages, &mut self.pages)
                         .unwrap_or_default();
                 }
                 _ => {}

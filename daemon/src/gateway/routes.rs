@@ -29,9 +29,9 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// The routes in the table of node `me`.
-    pub fn new(table: &EndpointTable, me: NodeId) -> Self {
-        let own = gateway_addresses(table, me);
+    /// The routes in the table of node `local_node`.
+    pub fn new(table: &EndpointTable, local_node: NodeId) -> Self {
+        let local_addresses = gateway_addresses(table, local_node);
         let service = |(routed, routes): (&RoutedService, _)| Service {
             name: routed.name.clone(),
             routes,
@@ -42,7 +42,7 @@ impl Routes {
                 .iter()
                 .map(|it| (gateway_task(routed.vni, it.address), it.port, it.target))
                 .collect(),
-            own_address: own.get(&routed.vni).copied(),
+            own_address: local_addresses.get(&routed.vni).copied(),
             id: routed.service.0,
             split: routed.split.map(|it| Split { version: it.spec_version, percent: it.percent }),
             autoscale: (routed.is_autoscaled || routed.wake_timeout.is_some())
@@ -53,7 +53,7 @@ impl Routes {
         let is_needed =
             services.iter().flat_map(|it| &it.routes).any(|route| route.entry_points != EntryPoints::None);
         let is_published = |port: u16| {
-            table.ports.iter().any(|of| of.published_port == port && of.protocol == Protocol::Tcp)
+            table.ports.iter().any(|entry| entry.published_port == port && entry.protocol == Protocol::Tcp)
         };
         let allowed_ports: BTreeSet<u16> =
             GATEWAY_PORTS.into_iter().filter(|port| !table.without_http && !is_published(*port)).collect();
@@ -101,10 +101,10 @@ impl Routes {
 }
 
 /// The addresses of this node's gateway, by VNI.
-fn gateway_addresses(table: &EndpointTable, me: NodeId) -> BTreeMap<u32, Ipv4Addr> {
-    let own = Route { node: me, service: Some(GATEWAY_SERVICE_ID), dns_names: Vec::new() };
+fn gateway_addresses(table: &EndpointTable, local_node: NodeId) -> BTreeMap<u32, Ipv4Addr> {
+    let local_route = Route { node: local_node, service: Some(GATEWAY_SERVICE_ID), dns_names: Vec::new() };
     let of_network = |network: &NetworkTable| {
-        let (address, _) = network.routes.iter().find(|(_, route)| **route == own)?;
+        let (address, _) = network.routes.iter().find(|(_, route)| **route == local_route)?;
         Some((network.network.vni, *address))
     };
     table.networks.values().filter_map(of_network).collect()

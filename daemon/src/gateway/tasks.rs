@@ -84,7 +84,8 @@ async fn handle_request(mut stream: UnixStream, overlay: &Overlay, leader: &Lead
             distant.join(stream).await;
         }
         Err(error) => {
-            let is_unreachable = error.downcast_ref::<ReachError>().is_some_and(|why| !why.is_rejection());
+            let is_unreachable =
+                error.downcast_ref::<ReachError>().is_some_and(|cause| !cause.is_rejection());
             stream.write_u8(if is_unreachable { UNREACHABLE } else { REFUSED }).await?;
             return Err(error);
         }

@@ -66,8 +66,9 @@ pub async fn relay_to_manager(link: &LeaderLink, mut gateway: UnixStream, reques
 fn count_request(source: Source) -> Option<Arc<Source>> {
     let mut open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
     open.retain(|it| it.strong_count() > 0);
-    let own = open.iter().filter_map(Weak::upgrade).filter(|it| **it == source).count();
-    let permit = (open.len() < REQUESTS_MAX && own < SOURCE_REQUESTS_MAX).then(|| Arc::new(source))?;
+    let source_count = open.iter().filter_map(Weak::upgrade).filter(|it| **it == source).count();
+    let permit =
+        (open.len() < REQUESTS_MAX && source_count < SOURCE_REQUESTS_MAX).then(|| Arc::new(source))?;
     open.push(Arc::downgrade(&permit));
     Some(permit)
 }

@@ -21,11 +21,11 @@ impl UnreachableNodes {
         self.0.iter().filter(|(_, due)| **due <= now).map(|(node, _)| node.clone()).collect()
     }
 
-    /// Returns when the unreachable nodes differ from `known`. Cancel safe.
-    pub(super) async fn changed(&mut self, overlay: &Overlay, known: &BTreeSet<NodeId>) {
-        while self.nodes() == *known {
+    /// Returns when the unreachable nodes differ from `previous`. Cancel safe.
+    pub(super) async fn changed(&mut self, overlay: &Overlay, previous: &BTreeSet<NodeId>) {
+        while self.nodes() == *previous {
             let suspects = self.0.keys().cloned().collect();
-            let due = self.0.iter().filter(|(node, _)| !known.contains(node)).map(|(_, due)| *due).min();
+            let due = self.0.iter().filter(|(node, _)| !previous.contains(node)).map(|(_, due)| *due).min();
             tokio::select! {
                 suspects = overlay.wait_for_suspects_change(&suspects) => self.set_suspects(suspects),
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}

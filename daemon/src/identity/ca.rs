@@ -159,8 +159,8 @@ pub fn has_expired(cert: &CertificateDer<'_>) -> bool {
 /// means that a clock was ahead then, or is behind now. Rejecting it would lock out nodes whose clock was never set,
 /// and whole clusters after a wrong clock was corrected. `notAfter` is checked normally.
 pub fn verification_time<'a>(chain: impl Iterator<Item = &'a CertificateDer<'a>>, now: UnixTime) -> UnixTime {
-    let begins = chain.filter_map(validity_period).map(|valid| valid.start).max().unwrap_or(0);
-    UnixTime::since_unix_epoch(Duration::from_secs(begins.max(now.as_secs())))
+    let not_before = chain.filter_map(validity_period).map(|valid| valid.start).max().unwrap_or(0);
+    UnixTime::since_unix_epoch(Duration::from_secs(not_before.max(now.as_secs())))
 }
 
 /// The first certificate of a PEM text.

@@ -69,8 +69,8 @@ impl DiskLock {
 }
 
 impl LoginCipher for DiskLock {
-    fn encrypt(&self, plain: &[u8]) -> Vec<u8> {
-        self.disk_key.wrap(LOGINS, plain)
+    fn encrypt(&self, plaintext: &[u8]) -> Vec<u8> {
+        self.disk_key.wrap(LOGINS, plaintext)
     }
 
     fn decrypt(&self, bytes: &[u8]) -> Option<Vec<u8>> {

@@ -156,13 +156,13 @@ impl Identity {
     }
 
     /// Replaces the trusted roots. Returns whether they have changed.
-    pub fn set_trusted_roots(&mut self, ca_pem: String, also: Vec<String>) -> bool {
-        let differs = self.ca_pem != ca_pem || self.also_trusted != also;
-        (self.ca_pem, self.also_trusted) = (ca_pem, also);
+    pub fn set_trusted_roots(&mut self, ca_pem: String, extra_roots: Vec<String>) -> bool {
+        let has_changed = self.ca_pem != ca_pem || self.also_trusted != extra_roots;
+        (self.ca_pem, self.also_trusted) = (ca_pem, extra_roots);
         if ca::is_issued_by(&self.cert_pem, &self.ca_pem) {
             self.cross_pem = None;
         }
-        differs
+        has_changed
     }
 
     /// Writes the file atomically and durably: after a power cut either the old or the new version exists.

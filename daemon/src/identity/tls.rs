@@ -91,11 +91,11 @@ impl ResolvesClientCert for Credentials {
 
 /// A certificate with its key and full chain. The chain includes the root, so that a joining node can check the root
 /// against the digest in its join token.
-fn load_certified_key(cert_pem: &str, key_pem: &str, above: &[&str]) -> Result<Arc<CertifiedKey>> {
+fn load_certified_key(cert_pem: &str, key_pem: &str, issuer_pems: &[&str]) -> Result<Arc<CertifiedKey>> {
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
         .map_err(|error| anyhow!("the node's key cannot be read: {error}"))?;
     let chain: Result<Vec<_>> =
-        std::iter::once(&cert_pem).chain(above).map(|pem| ca::pem_to_der(pem)).collect();
+        std::iter::once(&cert_pem).chain(issuer_pems).map(|pem| ca::pem_to_der(pem)).collect();
     let key = CertifiedKey::from_der(chain?, key, &crypto_provider())
         .context("the certificate and key do not match")?;
     Ok(Arc::new(key))
@@ -182,8 +182,8 @@ impl ServerCertVerifier for RootDigestVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let foreign = || rustls::Error::Other(rustls::OtherError(Arc::new(ForeignCa)));
-        let meant = |cert: &&CertificateDer<'_>| super::token::digest(cert) == self.0;
-        let root = intermediates.iter().find(meant).ok_or_else(foreign)?;
+        let is_pinned = |cert: &&CertificateDer<'_>| super::token::digest(cert) == self.0;
+        let root = intermediates.iter().find(is_pinned).ok_or_else(foreign)?;
         let mut roots = RootCertStore::empty();
         roots.add(root.clone().into_owned())?;
         let (cluster, node) = ca::parse_subject(end_entity).ok_or_else(foreign)?;

@@ -244,7 +244,7 @@ impl Cluster {
         request: &Request,
     ) -> Result<(RequestResult, u64), WriteError> {
         let work = async {
-            let (mut numbers, mut object_guard) = (None, None);
+            let (mut id_guard, mut object_guard) = (None, None);
             for _ in 0..RETRIES_MAX {
                 let state = self.view.state.load_full();
                 let now = clock::cluster_time_after(state.cluster_time());
@@ -258,10 +258,10 @@ impl Cluster {
                 }
                 super::interpreted_secrets::check(&state, &changes, now)?;
                 if changes.iter().any(Change::creates_object) {
-                    if numbers.is_none() {
+                    if id_guard.is_none() {
                         // Releases one lock before waiting for the other, so that there is no deadlock.
                         object_guard = None;
-                        numbers = Some(self.lock_id_allocation().await);
+                        id_guard = Some(self.lock_id_allocation().await);
                         continue;
                     }
                 } else if object_guard.is_none()
@@ -273,7 +273,7 @@ impl Cluster {
                     match lock.try_lock() {
                         Ok(free) => object_guard = Some(free),
                         Err(_) => {
-                            numbers = None;
+                            id_guard = None;
                             object_guard = Some(lock.lock().await);
                             continue;
                         }

@@ -27,8 +27,9 @@ impl DeferredReports {
     /// Takes the reports that can now be recorded in full, and drops the reports of deleted tasks.
     pub(super) fn release(&mut self, level: u32, exists: impl Fn(TaskId) -> bool) -> Vec<Report> {
         self.0.retain(|task, _| exists(*task));
-        let whole = self.0.extract_if(.., |_, report| report.clone().downgrade_to_level(level) == *report);
-        whole.map(|(_, report)| report).collect()
+        let supported =
+            self.0.extract_if(.., |_, report| report.clone().downgrade_to_level(level) == *report);
+        supported.map(|(_, report)| report).collect()
     }
 }
 

@@ -54,15 +54,15 @@ impl DeltaRate {
     /// The rate limit after deltas of `size` bytes have been announced to all `sessions`.
     pub(super) fn after_broadcast(size: u64, sessions: usize) -> Self {
         let sent = (size + MESSAGE_OVERHEAD_BYTES) * sessions as u64;
-        let pause = match size {
+        let delay = match size {
             0 => Duration::ZERO,
             _ => Duration::from_micros(sent * 1_000_000 / BYTES_PER_SECOND),
         };
         let now = Instant::now();
         Self {
             next_targeted: now,
-            next_urgent: now + pause.min(URGENT_DELAY_MAX.max(URGENT_DELAY_PER_SESSION * sessions as u32)),
-            next_regular: now + pause.min(DELAY_MAX),
+            next_urgent: now + delay.min(URGENT_DELAY_MAX.max(URGENT_DELAY_PER_SESSION * sessions as u32)),
+            next_regular: now + delay.min(DELAY_MAX),
             next_forced: now + ACK_WAIT_MAX,
             lagging_max: lagging_max(sessions),
         }

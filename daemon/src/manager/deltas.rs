@@ -107,8 +107,8 @@ impl LatestState {
     /// thread.
     pub async fn encode_full_part(&self, part: DirectoryPart) -> Result<Bytes, JoinError> {
         let cell = {
-            let mut whole = self.encoded_parts.lock().unwrap_or_else(PoisonError::into_inner);
-            whole.entry(part).or_default().clone()
+            let mut cache = self.encoded_parts.lock().unwrap_or_else(PoisonError::into_inner);
+            cache.entry(part).or_default().clone()
         };
         let encode = || {
             let state = self.state.clone();
@@ -157,14 +157,14 @@ impl DeltaPublisher {
     /// The latest state, and all deltas after the given one if they are still retained.
     pub fn deltas_since(&self, number: u64) -> (LatestState, Option<Vec<Arc<TableDelta>>>) {
         let deltas = self.lock_deltas();
-        let later = || {
+        let newer_deltas = || {
             deltas
                 .retained
                 .range(deltas.retained.partition_point(|it| it.sequence <= number)..)
                 .cloned()
                 .collect()
         };
-        (deltas.latest.clone(), (number >= deltas.last_dropped).then(later))
+        (deltas.latest.clone(), (number >= deltas.last_dropped).then(newer_deltas))
     }
 
     /// Acquires a permit to send a large message.
@@ -222,7 +222,7 @@ impl DeltaPublisher {
                 continue;
             }
             let is_urgent = due.is_urgent || self.lock_deltas().requested_index > due.last_broadcast_index;
-            let few = (1..=rate.lagging_max).contains(&due.urgent_nodes.len());
+            let has_few_urgent = (1..=rate.lagging_max).contains(&due.urgent_nodes.len());
             let is_awaited = self.lock_deltas().awaited_index > last.applied_index();
             tokio::select! {
                 biased;
@@ -235,7 +235,7 @@ impl DeltaPublisher {
                     due = PendingChanges { last_broadcast_index: state.applied_index(), ..PendingChanges::default() };
                     last = state;
                 }
-                () = tokio::time::sleep_until(rate.next_targeted), if is_new && (few && !is_urgent || is_awaited) => {
+                () = tokio::time::sleep_until(rate.next_targeted), if is_new && (has_few_urgent && !is_urgent || is_awaited) => {
                     self.publish_delta(&last, &state, session_progress, &mut due).await;
                     rate.record_targeted_delta();
                     last = state;

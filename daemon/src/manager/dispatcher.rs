@@ -195,14 +195,14 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
             _ => return Err(Status::invalid_argument("the first message of a session must be a hello")),
         };
         let (follows_updates, (sender, receiver)) = (hello.follows_steps, mpsc::channel(16));
-        let mut opening = Box::pin(queue::admit(manager.clone(), leadership.clone(), node, hello));
-        let early = tokio::time::timeout(queue::RESPONSE_DELAY_MAX, &mut opening).await.ok().transpose()?;
+        let mut admission = Box::pin(queue::admit(manager.clone(), leadership.clone(), node, hello));
+        let early = tokio::time::timeout(queue::RESPONSE_DELAY_MAX, &mut admission).await.ok().transpose()?;
         crate::background::spawn(async move {
             let mut backlog = Vec::new();
             let opened = match early {
                 Some(opened) => Ok(opened),
                 None => tokio::select! {
-                    opened = opening => opened,
+                    opened = admission => opened,
                     () = queue::keep_waiting((&manager, &leadership), node, (&mut incoming, &sender), &mut backlog) => return,
                 },
             };
@@ -228,8 +228,8 @@ impl pb::dispatcher_server::Dispatcher for Dispatcher {
             };
             session.run(tokio_stream::iter(backlog).map(Ok).chain(incoming)).await;
         });
-        let to_node = |what: Box<Down>| pb::ToNode { what: Some(*what) };
-        Ok(Response::new(Box::pin(stream_from_channel(receiver).map(move |what| what.map(to_node)))))
+        let to_node = |message: Box<Down>| pb::ToNode { what: Some(*message) };
+        Ok(Response::new(Box::pin(stream_from_channel(receiver).map(move |message| message.map(to_node)))))
     }
 
     async fn list_needed_images(
@@ -279,9 +279,9 @@ async fn open(
         .map_err(|error| Status::invalid_argument(format!("hello.description.{error}")))?;
     let state = manager.cluster().state();
     if state.removed_at(node).is_none()
-        && let Some(refusal) = check_epoch(manager.cluster().log().status().epoch, hello)?
+        && let Some(rejection) = check_epoch(manager.cluster().log().status().epoch, hello)?
     {
-        return Ok(Err(refusal));
+        return Ok(Err(rejection));
     }
     let existing = match state.node(node) {
         Some(existing) => existing,
@@ -317,8 +317,8 @@ fn check_epoch(now: ClusterEpoch, hello: &pb::Hello) -> Result<Option<Down>, Sta
             "this manager belongs to cluster epoch {now}, but the node has already been in epoch {theirs}"
         )));
     }
-    let rival = theirs != now && !theirs.precedes(now);
-    if rival {
+    let has_diverged = theirs != now && !theirs.precedes(now);
+    if has_diverged {
         return Err(Status::failed_precondition(format!(
             "two clusters were force-created from the same cluster, both with epoch {now}, and the node belongs to the other \
              one: abandon one of them; on each of its nodes run `rswarm leave --force` and `rswarm join`, set the node's labels \
@@ -340,9 +340,9 @@ async fn replace_lost_member(manager: &Manager, node: NodeId, hello: &pb::Hello)
     let reported = (hello.member_id != 0).then_some(RaftId(hello.member_id));
     let state = manager.cluster().state();
     let Some(existing) = state.node(node) else { return Ok(()) };
-    let without = existing.raft.is_none() && reported.is_none();
+    let lacks_member_id = existing.raft.is_none() && reported.is_none();
     let lost = hello.member_id_lost && existing.raft == reported;
-    if existing.role == Role::Manager && (without || lost) {
+    if existing.role == Role::Manager && (lacks_member_id || lost) {
         tracing::warn!(%node, hostname = %existing.hostname, "assigning a new Raft member ID to a manager that has no log");
         manager.cluster().admit(&admission::Request::Reseat { node, lost: reported }).await?;
     }
@@ -372,7 +372,7 @@ fn superseded_message() -> Down {
 }
 
 fn finite_stream(messages: Vec<Down>) -> Response<Stream> {
-    let messages = messages.into_iter().map(|what| Ok(pb::ToNode { what: Some(what) }));
+    let messages = messages.into_iter().map(|message| Ok(pb::ToNode { what: Some(message) }));
     Response::new(Box::pin(tokio_stream::iter(messages.collect::<Vec<_>>())))
 }
 
@@ -390,7 +390,7 @@ fn redirect_to_leader(
     }
     let (sender, receiver) = mpsc::channel(3);
     crate::background::spawn(async move {
-        let send_message = async |what| sender.send(Ok(pb::ToNode { what: Some(what) })).await.is_ok();
+        let send_message = async |message| sender.send(Ok(pb::ToNode { what: Some(message) })).await.is_ok();
         if !send_message(Down::Managers(list)).await {
             return;
         }

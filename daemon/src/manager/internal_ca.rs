@@ -90,7 +90,7 @@ async fn create(cluster: &Cluster) -> Result<()> {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let permitted_subtrees = PRIVATE_DOMAINS.map(|domain| GeneralSubtree::DnsName(domain.to_owned())).into();
-    let addresses = ["0.0.0.0/0", "::/0"].into_iter().filter_map(|all| all.parse().ok());
+    let addresses = ["0.0.0.0/0", "::/0"].into_iter().filter_map(|cidr| cidr.parse().ok());
     let excluded_subtrees = addresses.map(GeneralSubtree::IpAddress).collect();
     params.name_constraints = Some(NameConstraints { permitted_subtrees, excluded_subtrees });
     let key = KeyPair::generate()?;

@@ -21,11 +21,11 @@ pub async fn keep_alive(log: Arc<Log>, dialer: Arc<Dialer>, purpose: Purpose, st
     let mut status = log.watch();
     loop {
         let now = status.borrow_and_update().clone();
-        let others: Vec<&Member> = now.members().filter(|member| member.id != now.id).collect();
+        let peers: Vec<&Member> = now.members().filter(|member| member.id != now.id).collect();
         let members = now.membership_index;
         let round = async {
-            let begun = Instant::now();
-            let results = join_all(others.iter().map(async |member| {
+            let started_at = Instant::now();
+            let results = join_all(peers.iter().map(async |member| {
                 let connected = tokio::time::timeout(
                     CONNECT_TIMEOUT,
                     dialer.warm_up(&member.node, &member.addr, purpose),
@@ -38,7 +38,7 @@ pub async fn keep_alive(log: Arc<Log>, dialer: Arc<Dialer>, purpose: Purpose, st
             }));
             let all_reachable = results.await.into_iter().all(|results| results);
             tokio::select! {
-                () = tokio::time::sleep_until(begun + if all_reachable { CHECK_INTERVAL } else { RETRY_INTERVAL }) => {}
+                () = tokio::time::sleep_until(started_at + if all_reachable { CHECK_INTERVAL } else { RETRY_INTERVAL }) => {}
                 _ = status.wait_for(|now| now.membership_index != members) => {}
             }
         };

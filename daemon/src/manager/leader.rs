@@ -119,13 +119,13 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
     let mut due = clock::cluster_time_after(cluster.state().cluster_time());
     let mut control_loop = ControlLoop::default();
     let status = cluster.log().status();
-    if let Some(node) = status.member(status.id).and_then(|me| me.node.parse().ok()) {
+    if let Some(node) = status.member(status.id).and_then(|member| member.node.parse().ok()) {
         heartbeats.set_leader_node(node);
     }
     loop {
-        let numbers = tokio::select! {
+        let id_guard = tokio::select! {
             () = stop.cancelled() => return,
-            numbers = cluster.lock_id_allocation() => numbers,
+            id_guard = cluster.lock_id_allocation() => id_guard,
         };
         watch.mark_unchanged();
         let state = cluster.state();
@@ -158,7 +158,7 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
             last_heartbeats.clone()
         };
         let mut moved_loop = control_loop;
-        let (began, snapshot) = (Instant::now(), state.clone());
+        let (started_at, snapshot) = (Instant::now(), state.clone());
         let reconcile_pass = move || {
             let plan = moved_loop.reconcile(&snapshot, &last_heartbeats, now);
             (plan, moved_loop)
@@ -171,27 +171,28 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
                 Err(_) => return,
             },
         };
-        let (compute_time, changes) = (began.elapsed(), plan.changes.len());
+        let (compute_time, changes) = (started_at.elapsed(), plan.changes.len());
         control_loop.record_compute_time(compute_time);
         if !plan.changes.is_empty() {
             let committed = tokio::select! {
                 () = stop.cancelled() => return,
                 committed = commit_plan(&cluster, plan, now) => committed,
             };
-            let (compute_ms, took_ms) = (compute_time.as_millis() as u64, began.elapsed().as_millis() as u64);
+            let (compute_ms, took_ms) =
+                (compute_time.as_millis() as u64, started_at.elapsed().as_millis() as u64);
             tracing::debug!(changes, compute_ms, took_ms, "reconcile pass");
             match committed {
                 Ok(()) => continue,
                 Err(WriteError::Propose(error)) => tracing::debug!(%error, "cannot propose"),
                 Err(error) => tracing::warn!(%error, "cannot propose"),
             }
-            drop(numbers);
+            drop(id_guard);
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(BACKOFF) => continue,
             }
         }
-        drop(numbers);
+        drop(id_guard);
         if compute_time > FAST_PASS_MAX {
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -200,7 +201,7 @@ pub async fn run_leader(cluster: Cluster, heartbeats: Arc<HeartbeatMonitor>, sto
             }
         }
         let later = clock::cluster_time_after(state.cluster_time());
-        if later.since(now) > began.elapsed() + SUSPECT_AFTER {
+        if later.since(now) > started_at.elapsed() + SUSPECT_AFTER {
             // The clock jumped during this pass, so no node was actually unresponsive for the skipped time.
             heartbeats.record_resume(later);
         }

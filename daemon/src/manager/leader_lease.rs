@@ -47,7 +47,7 @@ impl LeaderLease {
 /// Whether any node may run fenced tasks.
 fn has_fenced_tasks(state: &State) -> bool {
     state.services().any(|service| {
-        let former = service.previous.iter().map(|revision| &revision.spec);
-        former.chain([&service.spec]).any(|spec| spec.task.is_fenced())
+        let previous_specs = service.previous.iter().map(|revision| &revision.spec);
+        previous_specs.chain([&service.spec]).any(|spec| spec.task.is_fenced())
     })
 }

@@ -39,12 +39,12 @@ pub fn claim_directory(state_dir: &Path, member_id: u64) -> Result<()> {
 /// existed before and is now missing.
 pub fn check_before_open(state_dir: &Path, member_id: u64) -> Result<()> {
     let dir = raft_dir(state_dir);
-    let noted = read_marker(state_dir);
-    if noted.is_some_and(|(noted, _)| noted != member_id) {
+    let marker = read_marker(state_dir);
+    if marker.is_some_and(|(marker, _)| marker != member_id) {
         return claim_directory(state_dir, member_id);
     }
     let is_present = rswarm_raft::exists(&dir).with_context(|| format!("cannot read {}", dir.display()))?;
-    if !is_present && noted != Some((member_id, false)) {
+    if !is_present && marker != Some((member_id, false)) {
         return Err(LogMissing(dir.display().to_string()).into());
     }
     Ok(())
@@ -71,8 +71,8 @@ pub fn discard_log(state_dir: &Path) -> Result<()> {
 
 /// Describes the damage if the error means that the log is missing or corrupt, which cannot be repaired locally.
 pub fn describe_log_loss(error: &anyhow::Error) -> Option<String> {
-    if let Some(gone) = error.downcast_ref::<LogMissing>() {
-        return Some(gone.to_string());
+    if let Some(missing) = error.downcast_ref::<LogMissing>() {
+        return Some(missing.to_string());
     }
     match error.downcast_ref::<OpenError>() {
         Some(error @ (OpenError::Damaged { .. } | OpenError::Outdated { .. })) => Some(error.to_string()),

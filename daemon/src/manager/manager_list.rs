@@ -68,13 +68,14 @@ impl ManagerList {
                 (node.map_or(Role::Worker, |node| node.role), member_id)
             }
         };
-        let behind = |manager: &pb::Manager| self.lagging_since.get(&manager.raft_id).copied().unwrap_or(0);
+        let lagging_since =
+            |manager: &pb::Manager| self.lagging_since.get(&manager.raft_id).copied().unwrap_or(0);
         let unlock_key =
             self.unlock_key.as_ref().filter(|_| node.is_some_and(|node| node.role == Role::Manager));
         let managers = self.managers.iter();
         pb::ManagerList {
             managers: managers
-                .map(|manager| pb::Manager { behind_since_ms: behind(manager), ..manager.clone() })
+                .map(|manager| pb::Manager { behind_since_ms: lagging_since(manager), ..manager.clone() })
                 .collect(),
             role: pb::Role::from(role).into(),
             raft_id: member_id,
@@ -87,11 +88,11 @@ impl ManagerList {
 
 /// The trusted root certificates of a cluster.
 pub fn trusted_roots(cluster: &Model) -> pb::Roots {
-    let wanted = cluster.rotation.as_deref().filter(|rotation| rotation.signs);
+    let signing_rotation = cluster.rotation.as_deref().filter(|rotation| rotation.signs);
     pb::Roots {
         ca_pem: cluster.ca_cert_pem.clone(),
         also: cluster.extra_trusted_roots().map(str::to_owned).collect(),
-        wanted: wanted.map(|rotation| rotation.digest.clone()).unwrap_or_default(),
+        wanted: signing_rotation.map(|rotation| rotation.digest.clone()).unwrap_or_default(),
     }
 }
 
@@ -116,17 +117,20 @@ pub async fn keep_updated(cluster: Cluster, manager_list: watch::Sender<Arc<Mana
         // Compare only these fields, which rarely change; the full state and status change with every entry.
         let key = (now.term, now.leader, now.voters, now.epoch);
         let version = |state: &State| state.cluster().map(|cluster| cluster.meta.version);
-        let same = before
+        let is_unchanged = before
             .as_ref()
             .is_some_and(|before| state.shares_nodes_with(before) && version(&state) == version(before));
-        let behind = ticked.then(|| {
+        let lagging = ticked.then(|| {
             let followers = cluster.log().followers();
-            let behind = following.update_lagging(wall_ms(), now.committed, &followers);
-            behind.into_iter().map(|(member_id, since)| (member_id.0, since)).collect::<BTreeMap<_, _>>()
+            let lagging = following.update_lagging(wall_ms(), now.committed, &followers);
+            lagging.into_iter().map(|(member_id, since)| (member_id.0, since)).collect::<BTreeMap<_, _>>()
         });
-        let behind = behind.unwrap_or_else(|| manager_list.borrow().lagging_since.clone());
-        if !same || previous_key.as_ref() != Some(&key) || manager_list.borrow().lagging_since != behind {
-            let updated = ManagerList { lagging_since: behind, ..ManagerList::from_cluster(&cluster) };
+        let lagging = lagging.unwrap_or_else(|| manager_list.borrow().lagging_since.clone());
+        if !is_unchanged
+            || previous_key.as_ref() != Some(&key)
+            || manager_list.borrow().lagging_since != lagging
+        {
+            let updated = ManagerList { lagging_since: lagging, ..ManagerList::from_cluster(&cluster) };
             manager_list.send_if_modified(|current| {
                 let is_changed = **current != updated;
                 if is_changed {

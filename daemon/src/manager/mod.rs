@@ -71,8 +71,8 @@ impl LogLocation {
     pub fn config(&self) -> Config {
         let defaults =
             Config::new(raft_dir(&self.state_dir), RaftId(self.member_id), ClusterTag(self.cluster.0));
-        let paced = if self.uses_wan_timeouts { defaults.wide_area() } else { defaults };
-        Config { epoch: self.epoch, wrapping_key: self.disk_key.clone(), ..paced }
+        let base = if self.uses_wan_timeouts { defaults.wide_area() } else { defaults };
+        Config { epoch: self.epoch, wrapping_key: self.disk_key.clone(), ..base }
     }
 }
 
@@ -140,8 +140,9 @@ impl Manager {
     fn run(log: Arc<Log>, view: StateView, dialer: Arc<Dialer>, threads: &Handle) -> Arc<Self> {
         let (stop, tracker) = (CancellationToken::new(), TaskTracker::new());
         // A connection is bound to the async runtime that created it.
-        let (to, by, until) = (log.clone(), dialer.clone(), stop.clone());
-        let warm = move |purpose| keep_alive::keep_alive(to.clone(), by.clone(), purpose, until.clone());
+        let (to, task_dialer, until) = (log.clone(), dialer.clone(), stop.clone());
+        let warm =
+            move |purpose| keep_alive::keep_alive(to.clone(), task_dialer.clone(), purpose, until.clone());
         let calls = warm.clone();
         tracker.spawn_on(
             supervisor::supervise("connections", stop.clone(), move || warm(Purpose::Raft)),
@@ -150,9 +151,16 @@ impl Manager {
         tracker.spawn(supervisor::supervise("connections", stop.clone(), move || calls(Purpose::Calls)));
         let cluster = Cluster::new(log, view);
         let (sender, leadership) = watch::channel(None);
-        let (of, until, all) = (cluster.clone(), stop.clone(), tracker.clone());
-        let leadership_task =
-            move || follow_leadership(of.clone(), dialer.clone(), sender.clone(), until.clone(), all.clone());
+        let (task_cluster, until, task_tracker) = (cluster.clone(), stop.clone(), tracker.clone());
+        let leadership_task = move || {
+            follow_leadership(
+                task_cluster.clone(),
+                dialer.clone(),
+                sender.clone(),
+                until.clone(),
+                task_tracker.clone(),
+            )
+        };
         tracker.spawn(supervisor::supervise("leadership", stop.clone(), leadership_task));
         Arc::new(Self { cluster, leadership, stop, tracker })
     }
@@ -193,26 +201,26 @@ async fn follow_leadership(
     loop {
         let now = status.borrow_and_update().clone();
         let term = (now.role == Role::Leader).then_some(now.term);
-        let held = sender.borrow().as_ref().map(|leadership| leadership.term);
-        if held.is_some()
-            && held != term
+        let active_term = sender.borrow().as_ref().map(|leadership| leadership.term);
+        if active_term.is_some()
+            && active_term != term
             && let Some(leadership) = sender.send_replace(None)
         {
             tracing::info!(term = leadership.term, "no longer the leader");
             leadership.stop.cancel();
         }
         if let Some(term) = term
-            && held != Some(term)
+            && active_term != Some(term)
         {
             let leadership = begin_leadership(&cluster, &dialer, term, &stop, &tracker).await;
             sender.send_replace(leadership);
         }
         // If the control plane could not be started, it is tried again during the same term.
-        let again = term.is_some() && sender.borrow().is_none();
+        let should_retry = term.is_some() && sender.borrow().is_none();
         tokio::select! {
             () = stop.cancelled() => return,
             changed = status.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(Duration::from_millis(50)), if again => {}
+            () = tokio::time::sleep(Duration::from_millis(50)), if should_retry => {}
         }
     }
 }
@@ -259,14 +267,14 @@ async fn begin_leadership(
     ));
     let reports = dispatcher::PendingReports::new();
     // All components restart after a panic. Otherwise this manager would stay leader but do no work.
-    let (of, monitor, until) = (cluster.clone(), heartbeats.clone(), stop.clone());
-    let lead = move || leader::run_leader(of.clone(), monitor.clone(), until.clone());
-    tracker.spawn_on(supervisor::supervise("leader", stop.clone(), lead), threads);
-    let (of, until) = (cluster.clone(), stop.clone());
-    let membership = move || leader::reconcile_membership(of.clone(), until.clone());
+    let (task_cluster, monitor, until) = (cluster.clone(), heartbeats.clone(), stop.clone());
+    let run_leader = move || leader::run_leader(task_cluster.clone(), monitor.clone(), until.clone());
+    tracker.spawn_on(supervisor::supervise("leader", stop.clone(), run_leader), threads);
+    let (task_cluster, until) = (cluster.clone(), stop.clone());
+    let membership = move || leader::reconcile_membership(task_cluster.clone(), until.clone());
     tracker.spawn(supervisor::supervise("managers", stop.clone(), membership));
-    let (of, from, until) = (cluster.clone(), reports.clone(), stop.clone());
-    let pump = move || dispatcher::propose_reports(of.clone(), from.clone(), until.clone());
+    let (task_cluster, from, until) = (cluster.clone(), reports.clone(), stop.clone());
+    let pump = move || dispatcher::propose_reports(task_cluster.clone(), from.clone(), until.clone());
     tracker.spawn(supervisor::supervise("reports", stop.clone(), pump));
     let ready = state.nodes().filter(|node| node.status == NodeStatus::Ready).map(|node| node.id);
     let session_progress = Arc::new(session_progress::SessionProgress::new(ready));
@@ -286,23 +294,24 @@ async fn begin_leadership(
     );
     let orders = supervisor::supervise("certificates", stop.clone(), move || orders.clone().run());
     tracker.spawn(stop.clone().run_until_cancelled_owned(orders));
-    let (of, nodes) = (cluster.clone(), dialer.clone());
-    let measure = move || volume_quotas::run(of.clone(), nodes.clone());
+    let (task_cluster, nodes) = (cluster.clone(), dialer.clone());
+    let measure = move || volume_quotas::run(task_cluster.clone(), nodes.clone());
     let measure = supervisor::supervise("volume quotas", stop.clone(), measure);
     tracker.spawn(stop.clone().run_until_cancelled_owned(measure));
-    let (of, monitor) = (cluster.clone(), heartbeats.clone());
+    let (task_cluster, monitor) = (cluster.clone(), heartbeats.clone());
     let evaluate =
-        supervisor::supervise("load", stop.clone(), move || load::run(of.clone(), monitor.clone()));
+        supervisor::supervise("load", stop.clone(), move || load::run(task_cluster.clone(), monitor.clone()));
     tracker.spawn(stop.clone().run_until_cancelled_owned(evaluate));
-    let (listed, manager_list) = watch::channel(Arc::new(manager_list::ManagerList::from_cluster(cluster)));
-    let of = cluster.clone();
+    let (manager_list_tx, manager_list) =
+        watch::channel(Arc::new(manager_list::ManagerList::from_cluster(cluster)));
+    let task_cluster = cluster.clone();
     let roster_reconciler = supervisor::supervise("roster", stop.clone(), move || {
-        manager_list::keep_updated(of.clone(), listed.clone())
+        manager_list::keep_updated(task_cluster.clone(), manager_list_tx.clone())
     });
     tracker.spawn(stop.clone().run_until_cancelled_owned(roster_reconciler));
     let leader_lease = leader_lease::LeaderLease::default();
-    let (of, lease, until) = (cluster.clone(), leader_lease.clone(), stop.clone());
-    let request = move || lease.clone().run(of.clone(), term, until.clone());
+    let (task_cluster, lease, until) = (cluster.clone(), leader_lease.clone(), stop.clone());
+    let request = move || lease.clone().run(task_cluster.clone(), term, until.clone());
     tracker.spawn(supervisor::supervise("leases", stop.clone(), request));
     Some(Arc::new(Leadership {
         term,
@@ -322,10 +331,10 @@ async fn begin_leadership(
 /// Commits the first change of a new cluster epoch, before any node is served.
 async fn start_new_epoch(cluster: &Cluster) -> Result<(), cluster::WriteError> {
     let status = cluster.log().status();
-    let Some(me) = status.member(status.id) else { return Ok(()) };
-    let Ok(node) = me.node.parse() else { return Ok(()) };
+    let Some(local_member) = status.member(status.id) else { return Ok(()) };
+    let Ok(node) = local_member.node.parse() else { return Ok(()) };
     let state = cluster.state();
-    let change = rswarm_control::membership::begin_epoch(&state, status.epoch.0, node, &me.addr);
+    let change = rswarm_control::membership::begin_epoch(&state, status.epoch.0, node, &local_member.addr);
     if let Some(change) = change {
         tracing::warn!(epoch = %status.epoch, "re-creating the cluster from this manager's state");
         let mut changes = vec![change];

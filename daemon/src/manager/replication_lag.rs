@@ -28,18 +28,18 @@ impl ReplicationLag {
     ) -> BTreeMap<RaftId, u64> {
         let target_index = std::mem::replace(&mut self.target_index, committed);
         self.seen.retain(|id, _| followers.iter().any(|follower| follower.id == *id));
-        let mut behind = BTreeMap::new();
+        let mut lagging = BTreeMap::new();
         for follower in followers {
-            let follows = follower.since_last_ack.is_some_and(|silent| silent < RESPONSE_TIMEOUT)
+            let is_caught_up = follower.since_last_ack.is_some_and(|elapsed| elapsed < RESPONSE_TIMEOUT)
                 && follower.matched >= target_index;
-            let seen = self.seen.entry(follower.id).or_insert(now_ms);
-            if follows {
-                *seen = now_ms;
-            } else if now_ms.saturating_sub(*seen) >= LAG_THRESHOLD.as_millis() as u64 {
-                behind.insert(follower.id, *seen);
+            let seen_at_ms = self.seen.entry(follower.id).or_insert(now_ms);
+            if is_caught_up {
+                *seen_at_ms = now_ms;
+            } else if now_ms.saturating_sub(*seen_at_ms) >= LAG_THRESHOLD.as_millis() as u64 {
+                lagging.insert(follower.id, *seen_at_ms);
             }
         }
-        behind
+        lagging
     }
 }
 

@@ -53,8 +53,8 @@ impl SessionService {
     /// A service that accepts messages of up to `message_max` bytes from nodes.
     pub fn new(dispatcher: Dispatcher, message_max: usize) -> Self {
         let dispatcher = Arc::new(dispatcher);
-        let others = DispatcherServer::from_arc(dispatcher.clone()).max_decoding_message_size(message_max);
-        Self { dispatcher, fallback: others, message_max }
+        let fallback = DispatcherServer::from_arc(dispatcher.clone()).max_decoding_message_size(message_max);
+        Self { dispatcher, fallback, message_max }
     }
 }
 
@@ -144,19 +144,19 @@ fn status_trailers(status: &Status) -> HeaderMap {
 /// A message with its prefix, as consecutive buffers.
 fn encode_chunks(message: &pb::ToNode) -> Vec<Bytes> {
     let Some(What::Update(update)) = &message.what else {
-        let mut all = length_prefix(message.encoded_len());
+        let mut buffer = length_prefix(message.encoded_len());
         // The buffer grows as needed, so this cannot fail.
-        let _ = message.encode(&mut all);
-        return vec![all.freeze()];
+        let _ = message.encode(&mut buffer);
+        return vec![buffer.freeze()];
     };
     let pb::TableUpdate { follows, generation, ref left, ref parts } = *update;
-    let others = pb::TableUpdate { follows, generation, left: left.clone(), parts: vec![] };
+    let without_parts = pb::TableUpdate { follows, generation, left: left.clone(), parts: vec![] };
     let parts_len = parts.iter().map(|part| field_len(PARTS_FIELD, part.len())).sum::<usize>();
-    let update_len = others.encoded_len() + parts_len;
+    let update_len = without_parts.encoded_len() + parts_len;
 
     let mut copied = length_prefix(field_len(UPDATE_FIELD, update_len));
     begin_field(UPDATE_FIELD, update_len, &mut copied);
-    let _ = others.encode(&mut copied);
+    let _ = without_parts.encode(&mut copied);
     let mut chunks = Vec::new();
     for part in parts {
         begin_field(PARTS_FIELD, part.len(), &mut copied);

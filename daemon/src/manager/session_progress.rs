@@ -119,9 +119,9 @@ impl NodeProgress {
 
 impl Sessions {
     /// Updates a node's progress, and moves the node to the `idle` or `busy` set.
-    fn update(&mut self, node: NodeId, with: impl FnOnce(&mut NodeProgress)) {
+    fn update(&mut self, node: NodeId, modify: impl FnOnce(&mut NodeProgress)) {
         let Some(mut progress) = self.take(node) else { return };
-        with(&mut progress);
+        modify(&mut progress);
         self.put(node, progress);
     }
 
@@ -157,8 +157,8 @@ impl Sessions {
         if !self.expected.is_empty() {
             return 0;
         }
-        let least = |list: &BTreeSet<(u64, NodeId)>| list.first().map_or(u64::MAX, |(index, _)| *index);
-        least(&self.busy).min(least(&self.idle).max(self.announced_index))
+        let min_index = |list: &BTreeSet<(u64, NodeId)>| list.first().map_or(u64::MAX, |(index, _)| *index);
+        min_index(&self.busy).min(min_index(&self.idle).max(self.announced_index))
     }
 }
 
@@ -180,7 +180,7 @@ impl SessionProgress {
     pub fn open(&self, node: NodeId, session: u64) -> Option<Arc<SessionWaker>> {
         let mut wake = None;
         self.update_sessions(|sessions| {
-            if sessions.by_node.get(&node).is_some_and(|known| known.session > session) {
+            if sessions.by_node.get(&node).is_some_and(|existing| existing.session > session) {
                 return;
             }
             let progress =
@@ -322,25 +322,25 @@ impl SessionProgress {
 
     /// Waits until at most `lagging_max` nodes have unapplied changes that they were notified of.
     pub async fn await_caught_up(&self, lagging_max: usize) {
-        let mut behind = self.lagging_count.subscribe();
+        let mut lagging = self.lagging_count.subscribe();
         // An error means that the term has ended.
-        let _ = behind.wait_for(|behind| *behind <= lagging_max).await;
+        let _ = lagging.wait_for(|lagging| *lagging <= lagging_max).await;
     }
 
-    fn update(&self, node: NodeId, session: u64, with: impl FnOnce(&mut NodeProgress)) {
+    fn update(&self, node: NodeId, session: u64, modify: impl FnOnce(&mut NodeProgress)) {
         self.update_sessions(|sessions| {
             if sessions.by_node.get(&node).is_some_and(|progress| progress.session == session) {
-                sessions.update(node, with);
+                sessions.update(node, modify);
             }
         });
     }
 
-    fn update_sessions(&self, with: impl FnOnce(&mut Sessions)) {
+    fn update_sessions(&self, modify: impl FnOnce(&mut Sessions)) {
         let mut sessions = self.lock();
-        with(&mut sessions);
-        let (settled, behind) = (sessions.settled_index(), sessions.lagging_count);
-        self.settled_index.send_if_modified(|known| std::mem::replace(known, settled) != settled);
-        self.lagging_count.send_if_modified(|known| std::mem::replace(known, behind) != behind);
+        modify(&mut sessions);
+        let (settled, lagging) = (sessions.settled_index(), sessions.lagging_count);
+        self.settled_index.send_if_modified(|current| std::mem::replace(current, settled) != settled);
+        self.lagging_count.send_if_modified(|current| std::mem::replace(current, lagging) != lagging);
     }
 
     fn lock(&self) -> MutexGuard<'_, Sessions> {

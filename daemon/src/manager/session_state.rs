@@ -64,39 +64,40 @@ impl SessionState {
     pub fn assignment_update(&mut self, state: &State, node: NodeId) -> (Option<Down>, bool) {
         let (is_first, generation) = (self.assignment.is_none(), state.applied_index());
         let mut changes = self.assignment.get_or_insert_default().update(state, node);
-        let ends = is_first && changes.tasks.iter().any(AssignedTask::should_stop);
+        let has_stops = is_first && changes.tasks.iter().any(AssignedTask::should_stop);
         if !is_first {
-            let (ending, others) = changes.tasks.into_iter().partition(AssignedTask::should_stop);
-            changes.tasks = others;
-            self.defer_stops(generation, ending);
+            let (stopping_tasks, other_tasks) =
+                changes.tasks.into_iter().partition(AssignedTask::should_stop);
+            changes.tasks = other_tasks;
+            self.defer_stops(generation, stopping_tasks);
         }
         let message = match &self.assignment {
             Some(held) if is_first => Some(Down::Assignment(pb::Assignment { generation, ..held.into() })),
             _ if changes.is_empty() => None,
             _ => Some(Down::Difference(pb::AssignmentDifference { generation, ..(&changes).into() })),
         };
-        (message, ends)
+        (message, has_stops)
     }
 
-    fn defer_stops(&mut self, index: u64, ending: Vec<AssignedTask>) {
-        if !ending.is_empty() {
-            let tasks = ending.iter().map(|task| task.id).collect();
+    fn defer_stops(&mut self, index: u64, stopping_tasks: Vec<AssignedTask>) {
+        if !stopping_tasks.is_empty() {
+            let tasks = stopping_tasks.iter().map(|task| task.id).collect();
             self.deferred_stops.push_back(DeferredStops { index, since: Instant::now(), tasks });
         }
     }
 
     /// The log index of the first batch of deferred stops, and when their wait began.
     pub fn next_deferred_stop(&self) -> Option<(u64, Instant)> {
-        self.deferred_stops.front().map(|ending| (ending.index, ending.since))
+        self.deferred_stops.front().map(|deferred| (deferred.index, deferred.since))
     }
 
     /// The message that stops the first batch of deferred tasks, excluding those that have exited in the meantime.
     pub fn take_deferred_stops(&mut self) -> Option<Down> {
-        let (ending, held) = (self.deferred_stops.pop_front()?, self.assignment.as_ref()?);
-        let tasks = ending.tasks.iter().filter_map(|task| held.tasks.get(task));
+        let (deferred, assignment) = (self.deferred_stops.pop_front()?, self.assignment.as_ref()?);
+        let tasks = deferred.tasks.iter().filter_map(|task| assignment.tasks.get(task));
         let tasks = tasks.filter(|task| task.should_stop()).cloned().collect();
         let changes = AssignmentDelta { tasks, ..AssignmentDelta::default() };
-        let generation = ending.index;
+        let generation = deferred.index;
         let message = || Down::Difference(pb::AssignmentDifference { generation, ..(&changes).into() });
         (!changes.is_empty()).then(message)
     }
@@ -112,7 +113,7 @@ impl SessionState {
         if deltas.is_none() {
             (self.generation, self.subscribed_parts) = (0, BTreeSet::new());
         }
-        let networks = self.assignment.iter().flat_map(|held| held.networks.keys().copied());
+        let networks = self.assignment.iter().flat_map(|assignment| assignment.networks.keys().copied());
         let mut needed = endpoints::required_parts(networks, latest.is_published);
         // Parts other than networks (nodes, published ports) stay subscribed.
         needed.extend(self.subscribed_parts.iter().filter(|part| !matches!(part, DirectoryPart::Network(_))));

@@ -32,18 +32,18 @@ impl SyncPolls {
 
     /// Changes the status of a sync, and returns the result.
     pub fn update(&self, name: &str, change: impl FnOnce(&mut PollStatus)) -> PollStatus {
-        self.0.send_modify(|all| change(all.entry(name.to_owned()).or_default()));
+        self.0.send_modify(|polls| change(polls.entry(name.to_owned()).or_default()));
         self.get(name)
     }
 
     /// Waits until the status meets a condition, or has been removed.
     pub async fn wait_for(&self, name: &str, is_met: impl Fn(&PollStatus) -> bool) {
         // This cannot fail while the sender is borrowed.
-        let _ = self.0.subscribe().wait_for(|all| all.get(name).is_none_or(&is_met)).await;
+        let _ = self.0.subscribe().wait_for(|polls| polls.get(name).is_none_or(&is_met)).await;
     }
 
     /// Forgets a sync.
     pub fn remove(&self, name: &str) {
-        self.0.send_modify(|all| drop(all.remove(name)));
+        self.0.send_modify(|polls| drop(polls.remove(name)));
     }
 }

@@ -42,9 +42,9 @@ impl GrpcTransport {
 
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        let own =
+        let own_address =
             self.dialer.addresses().own_address().and_then(|addr| AsciiMetadataValue::try_from(addr).ok());
-        if let Some(addr) = own {
+        if let Some(addr) = own_address {
             request.metadata_mut().insert(ADDRESS_HEADER, addr);
         }
         request

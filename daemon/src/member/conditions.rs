@@ -71,7 +71,8 @@ impl Member {
     /// The facts about this node that the checks of its machine need.
     pub(crate) fn facts(&self) -> NodeFacts {
         let (identity, state) = (self.identity(), self.manager().map(|manager| manager.cluster().state()));
-        let others = self.agent.managers().into_iter().filter(|manager| manager.node != identity.node);
+        let other_managers =
+            self.agent.managers().into_iter().filter(|manager| manager.node != identity.node);
         let advertised =
             identity.advertise_addr.parse::<SocketAddr>().ok().filter(|_| identity.advertises_own);
         let with_peer_name = |condition: NodeCondition| {
@@ -86,7 +87,7 @@ impl Member {
             port: identity.listen_addr.parse::<SocketAddr>().map_or(crate::config::PORT, |addr| addr.port()),
             local_ip: advertised.map(|addr| addr.ip()),
             has_peers: state.as_ref().is_none_or(|state| state.nodes().nth(1).is_some()),
-            managers: others.filter_map(|manager| manager.addr.parse().ok()).collect(),
+            managers: other_managers.filter_map(|manager| manager.addr.parse().ok()).collect(),
             gateway: self.agent.gateway_ports(),
             networks: match &state {
                 Some(state) => state.networks().cloned().collect(),

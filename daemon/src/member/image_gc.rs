@@ -34,19 +34,19 @@ pub async fn run(member: Arc<Member>) {
         let (mut next_pass, mut reported) = (Instant::now(), None);
         loop {
             sleep_coalesced(INTERVAL).await;
-            let unfitting = member.host_services().images.take_disk_full_image();
+            let disk_full_image = member.host_services().images.take_disk_full_image();
             if reported.take_if(|at: &mut Instant| at.elapsed() >= DISK_FULL_REPORT_PERIOD).is_some() {
                 member.set_conditions("images", Vec::new());
             }
-            if unfitting.is_none() && (Instant::now() < next_pass || !needs_gc(&member, false).await) {
+            if disk_full_image.is_none() && (Instant::now() < next_pass || !needs_gc(&member, false).await) {
                 continue;
             }
-            let pruned = prune_build_cache(&member, unfitting.is_some()).await;
-            let removed = collect(&member, unfitting.is_some()).await.unwrap_or_else(|error| {
+            let pruned = prune_build_cache(&member, disk_full_image.is_some()).await;
+            let removed = collect(&member, disk_full_image.is_some()).await.unwrap_or_else(|error| {
                 tracing::warn!("cannot remove unused images: {error:#}");
                 0
             });
-            if let Some(image) = unfitting.filter(|_| pruned + removed == 0) {
+            if let Some(image) = disk_full_image.filter(|_| pruned + removed == 0) {
                 member.set_conditions("images", vec![disk::image_disk_full_condition(&image)]);
                 reported = Some(Instant::now());
             }
@@ -153,8 +153,9 @@ async fn collect(member: &Member, is_out_of_space: bool) -> Result<usize> {
     };
     let find = move || {
         // An exited container is kept for its logs, but must not also pin the image of an old revision.
-        for ended in containers.iter().filter(|it| matches!(it.state, State::Exited(_)) && !may_restart(it)) {
-            images.release(&image_lease_holder(&ended.id))?;
+        for exited in containers.iter().filter(|it| matches!(it.state, State::Exited(_)) && !may_restart(it))
+        {
+            images.release(&image_lease_holder(&exited.id))?;
         }
         let mut candidates = Vec::new();
         for store in images.partitions()? {
@@ -219,8 +220,8 @@ async fn can_be_pulled_again(member: &Member, store: &Store, candidate: &Evictab
         {
             return false;
         }
-        let Ok(found) = host.images.resolve_remote(name, &registries).await else { return false };
-        if !candidate.image.repo_digests.iter().any(|pinned| pinned.digest() == Some(&found.digest)) {
+        let Ok(resolved) = host.images.resolve_remote(name, &registries).await else { return false };
+        if !candidate.image.repo_digests.iter().any(|pinned| pinned.digest() == Some(&resolved.digest)) {
             return false;
         }
     }

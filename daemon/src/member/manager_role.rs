@@ -31,7 +31,7 @@ pub(super) fn log_location(
     cluster: ClusterId,
     identity: &Identity,
     member_id: u64,
-    patient: bool,
+    uses_wan_timeouts: bool,
 ) -> LogLocation {
     let epoch = ClusterEpoch(identity.epoch);
     LogLocation {
@@ -39,7 +39,7 @@ pub(super) fn log_location(
         member_id,
         cluster,
         epoch,
-        uses_wan_timeouts: patient,
+        uses_wan_timeouts,
         disk_key: identity.disk_key(),
     }
 }
@@ -60,9 +60,9 @@ impl Denial {
 impl Member {
     /// Starts and stops the manager according to the node's role, and keeps the identity on disk up to date.
     pub(super) async fn follow_role(self: Arc<Self>) {
-        let mut orders = self.agent.assigned_role();
+        let mut role_rx = self.agent.assigned_role();
         loop {
-            let order = orders.borrow_and_update().clone();
+            let order = role_rx.borrow_and_update().clone();
             match order {
                 agent::AssignedRole::None => {}
                 agent::AssignedRole::Assigned(list) => {
@@ -81,7 +81,7 @@ impl Member {
             }
             tokio::select! {
                 () = self.stop.cancelled() => return,
-                changed = orders.changed() => if changed.is_err() { return },
+                changed = role_rx.changed() => if changed.is_err() { return },
             }
         }
     }
@@ -105,12 +105,12 @@ impl Member {
                 unhealthy = unhealthy => unhealthy,
             };
             if let Some(status) = unhealthy {
-                if let Some(by) = status.superseded {
-                    self.handle_newer_epoch(by).await;
+                if let Some(newer_epoch) = status.superseded {
+                    self.handle_newer_epoch(newer_epoch).await;
                     continue;
                 }
-                let why = status.fatal_error.as_deref().unwrap_or("entries are committed but not applied");
-                if let Err(error) = self.reopen_log(why).await {
+                let reason = status.fatal_error.as_deref().unwrap_or("entries are committed but not applied");
+                if let Err(error) = self.reopen_log(reason).await {
                     tracing::error!(error = format!("{error:#}"), "cannot restart the manager, retrying");
                 }
             }
@@ -177,13 +177,13 @@ impl Member {
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = identity.clone();
         change(&mut next);
-        let same = next.raft_id == identity.raft_id
+        let is_unchanged = next.raft_id == identity.raft_id
             && next.managers == identity.managers
             && next.advertises_own == identity.advertises_own
             && next.epoch == identity.epoch
             && next.lock == identity.lock
             && next.superseded == identity.superseded;
-        if !same {
+        if !is_unchanged {
             next.save(&self.state_dir)?;
         }
         *identity = next.clone();
@@ -261,7 +261,7 @@ impl Member {
     /// If the node has no such log, or a disk operation fails.
     pub async fn rejoin(&self) -> Result<()> {
         let _changing = self.role_change_lock.lock().await;
-        let Some(by) = self.identity().superseded else {
+        let Some(newer_epoch) = self.identity().superseded else {
             if let Some(denial) = self.denial() {
                 bail!("{denial}");
             }
@@ -269,7 +269,7 @@ impl Member {
         };
         let identity = self.change_identity(|identity| {
             identity.raft_id = None;
-            identity.epoch = by;
+            identity.epoch = newer_epoch;
             identity.superseded = None;
         })?;
         log_identity::discard_log(&self.state_dir)?;
@@ -317,12 +317,12 @@ impl Member {
             member_id,
             self.host_services.config.uses_wan_timeouts,
         );
-        let me = rswarm_raft::Member {
+        let local_member = rswarm_raft::Member {
             id: rswarm_raft::RaftId(member_id),
             addr: identity.advertise_addr.clone(),
             node: identity.node.clone(),
         };
-        let forced = force_new_cluster(log_location, me).await;
+        let forced = force_new_cluster(log_location, local_member).await;
         let epoch = match &forced {
             Ok(epoch) => *epoch,
             Err(_) => ClusterEpoch(identity.epoch),
@@ -375,11 +375,11 @@ async fn confirmed_leader(log: &rswarm_raft::Log) -> Option<String> {
     Some(log.status().leader.map_or_else(|| "an unknown address".into(), |leader| leader.addr))
 }
 
-async fn force_new_cluster(location: LogLocation, me: rswarm_raft::Member) -> Result<ClusterEpoch> {
+async fn force_new_cluster(location: LogLocation, local_member: rswarm_raft::Member) -> Result<ClusterEpoch> {
     let tail = u32::from_le_bytes(rswarm_proto::secret::random_bytes());
     let forced = crate::background::spawn_blocking(move || {
         log_identity::check_before_open(&location.state_dir, location.member_id)?;
-        Ok(rswarm_raft::force_new_cluster(&location.config(), &me, tail)?)
+        Ok(rswarm_raft::force_new_cluster(&location.config(), &local_member, tail)?)
     });
     let forced: Result<ClusterEpoch> = forced.await.context("the Raft log writer task failed")?;
     forced.map_err(|error| match error.downcast_ref::<OpenError>() {

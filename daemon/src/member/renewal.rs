@@ -27,7 +27,7 @@ impl Member {
         /// The maximum retry delay, and the delay after a success: if the leader's clock is ahead, the new
         /// certificate may be due for renewal immediately.
         const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
-        let mut pause = RETRY_DELAY_MIN;
+        let mut backoff = RETRY_DELAY_MIN;
         loop {
             let wait = match time_until_renewal(&self.identity()) {
                 // Renew soon, but leave time for a leader to be known.
@@ -54,20 +54,20 @@ impl Member {
                     _ = contact.wait_for(Option::is_some) => {}
                 }
             }
-            let rest = match self.renew_once().await {
+            let delay = match self.renew_once().await {
                 Ok(()) => {
-                    pause = RETRY_DELAY_MIN;
+                    backoff = RETRY_DELAY_MIN;
                     RETRY_DELAY_MAX
                 }
                 Err(error) => {
                     tracing::warn!(error = format!("{error:#}"), "cannot renew the certificate yet");
-                    let next = (pause * 2).min(RETRY_DELAY_MAX);
-                    std::mem::replace(&mut pause, next)
+                    let next = (backoff * 2).min(RETRY_DELAY_MAX);
+                    std::mem::replace(&mut backoff, next)
                 }
             };
             tokio::select! {
                 () = self.stop.cancelled() => return,
-                () = tokio::time::sleep(rest) => {}
+                () = tokio::time::sleep(delay) => {}
             }
         }
     }
@@ -88,8 +88,8 @@ impl Member {
             identity.cert_pem = issued.cert_pem;
             identity.key_pem = key_pem;
             identity.cross_pem = Some(issued.cross_pem).filter(|pem| !pem.is_empty());
-            let (ca_pem, also) = (identity.ca_pem.clone(), identity.also_trusted.clone());
-            identity.set_trusted_roots(ca_pem, also);
+            let (ca_pem, extra_roots) = (identity.ca_pem.clone(), identity.also_trusted.clone());
+            identity.set_trusted_roots(ca_pem, extra_roots);
             true
         })?;
         failpoint::abort_if_armed("renewal.saved");

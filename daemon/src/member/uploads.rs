@@ -64,9 +64,11 @@ impl FetchResults {
                 Some((upload.path.as_str(), self.0.get(&upload.digest)?.as_ref()?.1.as_str()))
             })
             .collect();
-        let condition = |(path, why): (&str, &str)| {
-            let message =
-                format!("the uploaded files of {} are missing on this manager: {why}", path.escape_debug());
+        let condition = |(path, reason): (&str, &str)| {
+            let message = format!(
+                "the uploaded files of {} are missing on this manager: {reason}",
+                path.escape_debug()
+            );
             NodeCondition::new(Kind::Host, message, "deploy the project again from its directory")
         };
         missing.into_iter().take(1).map(condition).collect()

@@ -51,9 +51,9 @@ impl<'a> IdToken<'a> {
 
     pub fn check_signature(&self, keys: &[Value]) -> Result<(), &'static str> {
         let kid = &self.header["kid"];
-        let mut named = keys.iter().filter(|key| kid.is_null() || key["kid"] == *kid).peekable();
-        require(named.peek().is_some(), "is signed with an unknown key")?;
-        require(named.any(|key| self.verify_with(key).is_some()), "has an invalid signature")
+        let mut matching_keys = keys.iter().filter(|key| kid.is_null() || key["kid"] == *kid).peekable();
+        require(matching_keys.peek().is_some(), "is signed with an unknown key")?;
+        require(matching_keys.any(|key| self.verify_with(key).is_some()), "has an invalid signature")
     }
 
     pub fn into_verified_claims(

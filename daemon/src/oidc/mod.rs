@@ -146,7 +146,7 @@ impl Provider {
     }
 
     async fn verify_id_token(&self, text: &str, nonce: Nonce<'_>) -> Result<Value, OidcError> {
-        let invalid = |why: &str| OidcError::Rejected(format!("the ID token {why}"));
+        let invalid = |reason: &str| OidcError::Rejected(format!("the ID token {reason}"));
         let token = IdToken::decode(text).map_err(invalid)?;
         let keys = self.signing_keys(|keys| token.check_signature(keys).is_ok()).await?;
         token.into_verified_claims(&keys, &self.settings, nonce, authentication::now()).map_err(invalid)

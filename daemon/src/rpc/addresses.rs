@@ -76,15 +76,15 @@ impl Addresses {
         record.move_to(now);
     }
 
-    /// The address to dial for a node, given the possibly outdated address `named`.
-    pub fn current_address(&self, node: &str, named: &str) -> String {
+    /// The address to dial for a node, given the possibly outdated address `known_addr`.
+    pub fn current_address(&self, node: &str, known_addr: &str) -> String {
         if let Some((_, addr)) = self.own.as_ref().filter(|(own, _)| own == node) {
             return addr.clone();
         }
         let nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         match nodes.get(node) {
-            Some(record) if record.former.contains(named) => record.current.clone(),
-            _ => named.to_owned(),
+            Some(record) if record.former.contains(known_addr) => record.current.clone(),
+            _ => known_addr.to_owned(),
         }
     }
 }

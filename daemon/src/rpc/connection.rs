@@ -62,10 +62,10 @@ impl Connector {
     }
 
     pub(crate) fn connect_as(&self, peer: Peer) -> io::Result<UnixStream> {
-        let (near, far) = UnixStream::pair()?;
-        let accepted = self.sender.try_send(Ok(IdentifiedConnection::new(far, peer)));
+        let (local_end, remote_end) = UnixStream::pair()?;
+        let accepted = self.sender.try_send(Ok(IdentifiedConnection::new(remote_end, peer)));
         accepted.map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
-        Ok(near)
+        Ok(local_end)
     }
 
     /// Hands over a connection from a Unix socket.

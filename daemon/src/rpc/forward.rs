@@ -171,7 +171,7 @@ where
         }
         let read = is_read(request.uri().path());
         let may_be_stale = request.headers().contains_key(STALE);
-        if let Some(why) = match (read, self.finder.can_serve_reads(), may_be_stale) {
+        if let Some(reason) = match (read, self.finder.can_serve_reads(), may_be_stale) {
             // Serve the read locally; the leader only confirms the read index.
             (true, true, _) => return Box::pin(self.inner.call(request)),
             (true, false, true) => Some(NO_STATE_MESSAGE),
@@ -180,7 +180,7 @@ where
             ),
             (_, _, false) => None,
         } {
-            return Box::pin(async move { Ok(Status::failed_precondition(why).into_http()) });
+            return Box::pin(async move { Ok(Status::failed_precondition(reason).into_http()) });
         }
         let is_forwarded = request.headers().contains_key(HOP_HEADER);
         let finder = self.finder.clone();
@@ -208,12 +208,12 @@ where
                 },
                 false => RetryableRequest::new(request),
             };
-            let begun = Instant::now();
+            let started_at = Instant::now();
             loop {
                 let result = match finder.leader().await {
                     Ok(Leader::Me) => ForwardResult::BecameLeader,
                     Ok(Leader::Other { node, channel }) => match options::check(&*finder, &call).await {
-                        Ok(()) => forward_to_leader(&*finder, &call, begun, node, channel).await,
+                        Ok(()) => forward_to_leader(&*finder, &call, started_at, node, channel).await,
                         Err(status) => ForwardResult::Lost(status),
                     },
                     Err(status)
@@ -232,7 +232,7 @@ where
                         let response = ready.call(call.to_request(false)).await?;
                         // This manager has lost leadership during the call. The next leader knows whether the
                         // call was carried out.
-                        if !call.can_retry(&*finder, begun) || !is_unavailable(&response) {
+                        if !call.can_retry(&*finder, started_at) || !is_unavailable(&response) {
                             return Ok(response);
                         }
                         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -287,7 +287,7 @@ enum ForwardResult {
 async fn forward_to_leader(
     finder: &dyn FindLeader,
     call: &RetryableRequest,
-    begun: Instant,
+    started_at: Instant,
     mut node: String,
     mut channel: Channel,
 ) -> ForwardResult {
@@ -296,13 +296,13 @@ async fn forward_to_leader(
         let replaced = async {
             finder.wait_for_leader_change(&node).await;
             // The former leader may still respond, and this call cannot be retried.
-            if !call.can_retry(finder, begun) {
+            if !call.can_retry(finder, started_at) {
                 tokio::time::sleep(FORMER_LEADER_GRACE).await;
             }
         };
         let failed = tokio::select! {
             reply = send_request(channel, call.to_request(true)) => match reply {
-                Ok(response) if is_unavailable(&response) && call.can_retry(finder, begun) => {
+                Ok(response) if is_unavailable(&response) && call.can_retry(finder, started_at) => {
                     "leadership has just changed".into()
                 }
                 Ok(response) => return ForwardResult::Responded(older_leader::explain(response)),
@@ -312,7 +312,7 @@ async fn forward_to_leader(
         };
         let _ = tokio::time::timeout(RETRY_INTERVAL, finder.wait_for_leader_change(&node)).await;
         let next = finder.leader().await;
-        if call.was_sent() && !call.can_retry(finder, begun) {
+        if call.was_sent() && !call.can_retry(finder, started_at) {
             let now = match &next {
                 Ok(_) => "check the result before trying again",
                 Err(status) => status.message(),
@@ -325,7 +325,7 @@ async fn forward_to_leader(
         (node, channel) = match next {
             Err(status) => return ForwardResult::Lost(status),
             Ok(Leader::Me) => return ForwardResult::BecameLeader,
-            Ok(Leader::Other { .. }) if begun.elapsed() > finder.leader_search_timeout() => {
+            Ok(Leader::Other { .. }) if started_at.elapsed() > finder.leader_search_timeout() => {
                 return ForwardResult::Lost(Status::unavailable(format!(
                     "the leader is unreachable ({failed}), and no new one has been elected yet: more than half of the \
                      managers must be online and reach each other (see `rswarm status`)"
@@ -391,9 +391,9 @@ impl RetryableRequest {
     }
 
     /// Whether a retry is safe, and there is still time for one.
-    fn can_retry(&self, finder: &dyn FindLeader, begun: Instant) -> bool {
+    fn can_retry(&self, finder: &dyn FindLeader, started_at: Instant) -> bool {
         self.has_request_id
-            && begun.elapsed() < finder.leader_search_timeout()
+            && started_at.elapsed() < finder.leader_search_timeout()
             && finder.deduplicates_requests()
     }
 }

@@ -10,8 +10,8 @@ use tonic::Response;
 
 /// How stale the state is on a manager whose log has this status.
 pub fn state_age(state: &State, log: &LogStatus) -> Age {
-    let alone = log.is_leader() && log.voters.len() < 2;
-    let staleness = match alone {
+    let is_sole_voter = log.is_leader() && log.voters.len() < 2;
+    let staleness = match is_sole_voter {
         true => Some(Duration::ZERO),
         false => log.quorum_seen_at.map(|at| at.elapsed()),
     };

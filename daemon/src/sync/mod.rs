@@ -92,9 +92,9 @@ async fn evaluate(cluster: &Cluster, name: &str) {
 }
 
 /// Waits while a sync exists and meets a condition.
-async fn wait_while(cluster: &Cluster, name: &str, holds: impl Fn(&GitSync) -> bool) {
+async fn wait_while(cluster: &Cluster, name: &str, condition: impl Fn(&GitSync) -> bool) {
     let mut applied = cluster.view().watch();
-    while cluster.state().sync(name).is_some_and(|sync| holds(sync)) {
+    while cluster.state().sync(name).is_some_and(|sync| condition(sync)) {
         if applied.changed().await.is_err() {
             // The manager is stopping, which ends the term.
             std::future::pending::<()>().await;

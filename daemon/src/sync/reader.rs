@@ -81,14 +81,14 @@ impl Reader {
             head: head.clone(),
             allowed_signers: sync.spec.allowed_signers.clone(),
         };
-        let kept = if dry_run { None } else { planned::take(&key) };
-        let commit = match kept {
+        let cached = if dry_run { None } else { planned::take(&key) };
+        let commit = match cached {
             Some(commit) => commit,
             None => self.sources.fetch(&key.remote, head, &key.allowed_signers).await?,
         };
         let state = self.cluster.state();
-        let known = state.sync(&sync.name).into_iter().flat_map(|it| it.stacks.values());
-        let deployed = known
+        let known_stacks = state.sync(&sync.name).into_iter().flat_map(|it| it.stacks.values());
+        let deployed = known_stacks
             .filter(|it| !it.paused && !it.applied_commit.is_empty())
             .map(|it| it.path.clone())
             .collect();
@@ -113,8 +113,8 @@ impl Reader {
         dry_run: bool,
     ) -> (Commit, Vec<Vec<String>>) {
         let mut reads = Vec::new();
-        for found in &checkout.stacks {
-            reads.push(self.read_stack(sync, &checkout.commit, found, dry_run));
+        for stack_source in &checkout.stacks {
+            reads.push(self.read_stack(sync, &checkout.commit, stack_source, dry_run));
         }
         let (stacks, warnings) = join_all(reads).await.into_iter().unzip();
         let tag = checkout.head.tag().unwrap_or_default().to_owned();
@@ -126,17 +126,17 @@ impl Reader {
         &self,
         sync: &GitSync,
         commit: &source::Commit,
-        found: &source::StackSource,
+        stack_source: &source::StackSource,
         dry_run: bool,
     ) -> (StackSource, Vec<String>) {
-        let name = found.name.as_ref().map(|name| sibling(&sync.name, name)).unwrap_or_default();
-        let conflict = conflicting_claim(&self.cluster.state(), sync, &name, &found.directory);
-        let blocker = found.name.clone().err().or(conflict).map(Blocker::Invalid);
+        let name = stack_source.name.as_ref().map(|name| sibling(&sync.name, name)).unwrap_or_default();
+        let conflict = conflicting_claim(&self.cluster.state(), sync, &name, &stack_source.directory);
+        let blocker = stack_source.name.clone().err().or(conflict).map(Blocker::Invalid);
         let (mut stack, mut warnings) =
-            (StackSource { path: found.directory.clone(), name, set: None, blocker }, Vec::new());
+            (StackSource { path: stack_source.directory.clone(), name, set: None, blocker }, Vec::new());
         if stack.blocker.is_none() && (dry_run || needs_stack(sync, &stack.name, &commit.id)) {
             match self.prepare(sync, commit, &mut stack, dry_run).await {
-                Ok(found) => warnings = found,
+                Ok(stack_source) => warnings = stack_source,
                 Err(blocker) => stack.blocker = Some(blocker),
             }
         }

@@ -23,14 +23,20 @@ pub struct Fetcher {
 }
 
 impl Fetcher {
-    /// A fetcher for node `me`. `managers` are tried in their order.
+    /// A fetcher for node `local_node`. `managers` are tried in their order.
     pub fn new(
         store: Arc<Store>,
-        me: String,
+        local_node: String,
         dialer: Arc<Dialer>,
         managers: impl Fn() -> Vec<ManagerAddr> + Send + Sync + 'static,
     ) -> Self {
-        Self { store, local_node_id: me, dialer, managers: Box::new(managers), locks: Mutex::default() }
+        Self {
+            store,
+            local_node_id: local_node,
+            dialer,
+            managers: Box::new(managers),
+            locks: Mutex::default(),
+        }
     }
 
     /// This node's store.
@@ -85,9 +91,15 @@ impl Fetcher {
             missing.iter().filter_map(|blob| Some((blob.clone(), *sizes.get(blob.as_str())?))).collect();
         let batches = request(&mut client, digest, missing).await?;
         receive(self.store.clone(), batches, |chunk| {
-            let rest = due.remove(&chunk.digest).and_then(|rest| rest.checked_sub(chunk.data.len() as u64));
-            due.extend(rest.filter(|_| !chunk.is_last).map(|rest| (chunk.digest.clone(), rest)));
-            rest.is_some()
+            let remaining_bytes = due
+                .remove(&chunk.digest)
+                .and_then(|remaining_bytes| remaining_bytes.checked_sub(chunk.data.len() as u64));
+            due.extend(
+                remaining_bytes
+                    .filter(|_| !chunk.is_last)
+                    .map(|remaining_bytes| (chunk.digest.clone(), remaining_bytes)),
+            );
+            remaining_bytes.is_some()
         })
         .await?;
         ensure!(due.is_empty(), "the node sent only some of the files");

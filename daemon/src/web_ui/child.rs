@@ -93,7 +93,7 @@ impl ControlSocket {
 }
 
 fn send_new_socket(control: &OwnedFd) -> io::Result<UnixStream> {
-    let (near, far) = UnixStream::pair()?;
-    handover::send(control.as_fd(), b"connection", &[far.as_fd()])?;
-    Ok(near)
+    let (local_end, remote_end) = UnixStream::pair()?;
+    handover::send(control.as_fd(), b"connection", &[remote_end.as_fd()])?;
+    Ok(local_end)
 }

@@ -97,8 +97,8 @@ fn missing_dockerfile(name: &str) -> Failure {
     Failure::invalid(format!("cannot find the Dockerfile `{name}`; name another with --file"))
 }
 
-fn unsupported(what: &str, fix: &str) -> Failure {
-    Failure::unsupported(format!("rswarm does not support {what}; {fix}"))
+fn unsupported(feature: &str, fix: &str) -> Failure {
+    Failure::unsupported(format!("rswarm does not support {feature}; {fix}"))
 }
 
 fn unsupported_remote_context() -> Failure {

@@ -35,12 +35,12 @@ impl View<'_> {
     fn inspect_json(&self, container: &Container) -> Json {
         let image = self.image(container);
         let command = container.command(image);
-        let whole = [command.entrypoint.clone(), command.args.clone()].concat();
+        let argv = [command.entrypoint.clone(), command.args.clone()].concat();
         json!({
             "Id": container.id,
             "Created": format_rfc3339(container.created_at_ms().saturating_mul(1_000_000)),
-            "Path": whole.first(),
-            "Args": whole.get(1..).unwrap_or_default(),
+            "Path": argv.first(),
+            "Args": argv.get(1..).unwrap_or_default(),
             "State": state(container),
             "Image": image.map_or("", |image| image.id.as_str()),
             "Name": format!("/{}", container.name()),
@@ -91,8 +91,12 @@ impl View<'_> {
     fn health_check(&self, container: &Container) -> Option<Json> {
         let of_image = self.image(container).and_then(|image| image.config["Healthcheck"].as_object());
         let mut check = of_image.cloned().unwrap_or_default();
-        let own = container.spec().map(|spec| Value::from(spec.health.keys()).to_json());
-        check.extend(own.and_then(|own| serde_json::from_str::<Map<_, _>>(&own).ok()).unwrap_or_default());
+        let spec_json = container.spec().map(|spec| Value::from(spec.health.keys()).to_json());
+        check.extend(
+            spec_json
+                .and_then(|spec_json| serde_json::from_str::<Map<_, _>>(&spec_json).ok())
+                .unwrap_or_default(),
+        );
         check.contains_key("Test").then(|| check.into())
     }
 }

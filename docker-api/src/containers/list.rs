@@ -83,14 +83,14 @@ fn passes_filters(container: &Container, containers: &Containers, filters: &Filt
     filters.passes("id", |id| container.id.starts_with(id) || state.task.starts_with(id))
         && filters.passes("status", |status| status == container.status_name())
         && filters.passes("health", |health| health == health_name(state.health()))
-        && filters.passes("exited", |wanted| !container.is_running_or_paused() && wanted == code)
+        && filters.passes("exited", |filter| !container.is_running_or_paused() && filter == code)
         && filters
             .passes("network", |name| networks.iter().any(|(id, matching, _)| id == name || matching == name))
         && filters.passes("volume", |name| {
-            let is = |mount: &Mount| matches!(mount, Mount::Volume { source, .. } if source == name);
-            mounts.iter().any(|mount| is(mount) || mount.target() == name)
+            let is_match = |mount: &Mount| matches!(mount, Mount::Volume { source, .. } if source == name);
+            mounts.iter().any(|mount| is_match(mount) || mount.target() == name)
         })
-        && filters.passes("publish", |wanted| ports::is_published(container, wanted))
+        && filters.passes("publish", |filter| ports::is_published(container, filter))
         && filters.values("annotation").is_empty()
         && filters.passes("isolation", |isolation| isolation == "default")
         && filters.object_labels(&container.state.name, &container.labels(&containers.node))
@@ -104,7 +104,7 @@ fn passes_with_image(container: &Container, image: Option<&Image>, filters: &Fil
     };
     filters.passes("ancestor", is_ancestor)
         && filters
-            .passes("expose", |wanted| ports::Ports::with_exposed(container, image).matches_filter(wanted))
+            .passes("expose", |filter| ports::Ports::with_exposed(container, image).matches_filter(filter))
 }
 
 /// Whether an image has this name, with any tag if `name` has none.

@@ -50,7 +50,7 @@ pub(crate) async fn logs(api: &Api, call: &Call, name: &str) -> Result<Reply, Fa
 /// Sends lines until the log ends, or until the client disconnects.
 async fn send_lines(
     mut lines: Streaming<pb::TaskLogLine>,
-    form: LineFormat,
+    line_format: LineFormat,
     sender: mpsc::Sender<io::Result<Bytes>>,
 ) {
     // Whether the last line of each stream was partial.
@@ -62,8 +62,9 @@ async fn send_lines(
         };
         let chunk = match line {
             Ok(Some(line)) => {
-                let continues = std::mem::replace(&mut was_partial[usize::from(line.stderr)], line.partial);
-                form.render(&line, continues).map(Ok)
+                let is_continuation =
+                    std::mem::replace(&mut was_partial[usize::from(line.stderr)], line.partial);
+                line_format.render(&line, is_continuation).map(Ok)
             }
             Ok(None) => return,
             Err(status) => Some(Err(io::Error::other(status.message().to_owned()))),
@@ -77,17 +78,17 @@ async fn send_lines(
 }
 
 impl LineFormat {
-    fn render(&self, line: &pb::TaskLogLine, continues: bool) -> Option<Bytes> {
+    fn render(&self, line: &pb::TaskLogLine, is_continuation: bool) -> Option<Bytes> {
         let is_wanted = if line.stderr { self.stderr } else { self.stdout };
         if !is_wanted {
             return None;
         }
         let mut text = Vec::with_capacity(line.line.len() + 32);
-        if self.timestamps && !continues {
+        if self.timestamps && !is_continuation {
             text.extend(format_rfc3339(line.at_ns).bytes());
             text.push(b' ');
         }
-        if let Some(details) = self.details.as_ref().filter(|_| !continues) {
+        if let Some(details) = self.details.as_ref().filter(|_| !is_continuation) {
             text.extend(details.bytes().chain(*b" "));
         }
         text.extend_from_slice(&line.line);

@@ -129,10 +129,10 @@ impl Containers {
 }
 
 /// Pauses or unpauses a container.
-pub(crate) async fn set_paused(api: &Api, name: &str, what: What) -> Result<Reply, Failure> {
+pub(crate) async fn set_paused(api: &Api, name: &str, action: What) -> Result<Reply, Failure> {
     let mut client = api.client();
     let task = Containers::fetch(&mut client).await?.find(name)?.state.task.clone();
-    client.containers.ask(pb::TaskActionRequest { task, what: what.into(), ..Default::default() }).await?;
+    client.containers.ask(pb::TaskActionRequest { task, what: action.into(), ..Default::default() }).await?;
     Ok(Reply::empty(StatusCode::NO_CONTENT))
 }
 

@@ -29,10 +29,10 @@ impl Ports {
             }
         }
         for port in &container.state.ports {
-            let own = ports.entry((port.target, protocol(port).to_owned())).or_default();
+            let bindings = ports.entry((port.target, protocol(port).to_owned())).or_default();
             if port.mode() == pb::PortMode::Host {
                 let address = if port.host_ip.is_empty() { "0.0.0.0" } else { &port.host_ip };
-                own.push((address.to_owned(), port.published));
+                bindings.push((address.to_owned(), port.published));
             }
         }
         Self(ports)
@@ -46,19 +46,19 @@ impl Ports {
     }
 
     /// Whether any port matches the `expose` filter.
-    pub(super) fn matches_filter(&self, wanted: &str) -> bool {
-        self.0.keys().any(|(port, protocol)| port_matches_filter(wanted, *port, protocol))
+    pub(super) fn matches_filter(&self, filter: &str) -> bool {
+        self.0.keys().any(|(port, protocol)| port_matches_filter(filter, *port, protocol))
     }
 
     /// The ports as shown in the container list.
     pub(super) fn list_json(&self) -> Json {
-        let mut all = Vec::new();
+        let mut entries = Vec::new();
         for ((target, protocol), published) in &self.0 {
             if published.is_empty() {
-                all.push(json!({ "PrivatePort": target, "Type": protocol }));
+                entries.push(json!({ "PrivatePort": target, "Type": protocol }));
             }
             for (address, port) in published {
-                all.push(json!({
+                entries.push(json!({
                     "IP": address,
                     "PrivatePort": target,
                     "PublicPort": port,
@@ -66,7 +66,7 @@ impl Ports {
                 }));
             }
         }
-        Json::Array(all)
+        Json::Array(entries)
     }
 
     /// The ports as shown by `inspect`, keyed by names such as `80/tcp`.
@@ -86,20 +86,20 @@ fn protocol(port: &pb::PublishedPort) -> &'static str {
 }
 
 /// Whether a container matches the `publish` filter, which names host ports such as `80`, `53/udp` or `8000-8080/tcp`.
-pub(super) fn is_published(container: &Container, wanted: &str) -> bool {
+pub(super) fn is_published(container: &Container, filter: &str) -> bool {
     let leads_here = |port: &pb::PublishedPort| {
-        port.mode() == pb::PortMode::Host && port_matches_filter(wanted, port.published, protocol(port))
+        port.mode() == pb::PortMode::Host && port_matches_filter(filter, port.published, protocol(port))
     };
     container.state.ports.iter().any(leads_here)
 }
 
-fn port_matches_filter(wanted: &str, port: u32, protocol: &str) -> bool {
-    parse_filter(wanted).is_some_and(|(range, kind)| kind == protocol && range.contains(&port))
+fn port_matches_filter(filter: &str, port: u32, protocol: &str) -> bool {
+    parse_filter(filter).is_some_and(|(range, kind)| kind == protocol && range.contains(&port))
 }
 
 /// Parses `80` or `8000-8080/udp` into the ports and the protocol.
-pub(super) fn parse_filter(wanted: &str) -> Option<(std::ops::RangeInclusive<u32>, &str)> {
-    let (range, kind) = wanted.split_once('/').unwrap_or((wanted, "tcp"));
+pub(super) fn parse_filter(filter: &str) -> Option<(std::ops::RangeInclusive<u32>, &str)> {
+    let (range, kind) = filter.split_once('/').unwrap_or((filter, "tcp"));
     let (first, last) = range.split_once('-').unwrap_or((range, range));
     Some((first.parse().ok()?..=last.parse().ok()?, kind))
 }

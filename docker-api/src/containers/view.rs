@@ -29,7 +29,7 @@ impl View<'_> {
     pub(super) fn list_json(&self, container: &Container) -> Json {
         let image = self.image(container);
         let Command { entrypoint, args } = container.command(image);
-        let listed = json!({
+        let summary = json!({
             "Id": container.id,
             "Names": [format!("/{}", container.name())],
             "Image": container.spec().map(ContainerSpec::pinned_image).unwrap_or_default(),
@@ -44,7 +44,7 @@ impl View<'_> {
             "NetworkSettings": { "Networks": self.networks(container) },
             "Mounts": self.mounts(container),
         });
-        self.with_sizes(container, listed)
+        self.with_sizes(container, summary)
     }
 
     /// Adds the sizes of a container, if they were measured.
@@ -104,11 +104,11 @@ impl View<'_> {
             let name = line.split('=').next().unwrap_or_default();
             spec.env.iter().any(|variable| variable.name == name)
         };
-        let own = spec
+        let spec_env = spec
             .env
             .iter()
             .map(|variable| format!("{}={}", variable.name, placeholders.expand(&variable.value)));
-        image.into_iter().filter(|line| !is_own(line)).chain(own).collect()
+        image.into_iter().filter(|line| !is_own(line)).chain(spec_env).collect()
     }
 }
 

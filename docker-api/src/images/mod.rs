@@ -15,10 +15,12 @@ const FILTERS: [&str; 6] = ["before", "dangling", "label", "reference", "since",
 
 /// Fetches the details of the named images. Fails if any image is missing.
 async fn fetch_details(client: &mut Client, names: Vec<String>) -> Result<Vec<Image>, Failure> {
-    let named = names.join(", ");
+    let joined_names = names.join(", ");
     let response = client.local.inspect_images(pb::InspectImagesRequest { names }).await;
     let response = response.map_err(Failure::from).map_err(|failure| match failure.status {
-        StatusCode::BAD_REQUEST => Failure::new(StatusCode::NOT_FOUND, format!("No such image: {named}")),
+        StatusCode::BAD_REQUEST => {
+            Failure::new(StatusCode::NOT_FOUND, format!("No such image: {joined_names}"))
+        }
         _ => failure,
     })?;
     Ok(response.into_inner().images.into_iter().map(Image::from).collect())
@@ -59,11 +61,11 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Result<Reply, Failure> {
 
 fn passes_filters(image: &Image, filters: &Filters) -> bool {
     let names = image.references();
-    let is = |pattern: &str| {
+    let is_match = |pattern: &str| {
         let repository = |name: &String| view::repository_and_tag(name).0.to_owned();
         names.iter().any(|name| glob::matches(pattern, name) || glob::matches(pattern, &repository(name)))
     };
-    filters.passes("reference", is) && filters.labels("label", &image.labels())
+    filters.passes("reference", is_match) && filters.labels("label", &image.labels())
 }
 
 pub(crate) async fn inspect(api: &Api, call: &Call, name: &str) -> Result<Reply, Failure> {

@@ -59,21 +59,21 @@ fn stream_progress(first: Json, mut steps: Streaming<pb::ImageProgress>, last: F
     let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(CHANNEL_CAPACITY);
     tokio::spawn(async move {
         let mut lines = vec![first];
-        let mut ended = false;
+        let mut is_finished = false;
         loop {
             for line in lines.drain(..) {
                 if sender.send(Ok(format!("{line}\r\n").into())).await.is_err() {
                     return;
                 }
             }
-            if ended {
+            if is_finished {
                 return;
             }
             let step = tokio::select! {
                 () = sender.closed() => return,
                 step = steps.message() => step,
             };
-            (lines, ended) = progress_lines(step, last);
+            (lines, is_finished) = progress_lines(step, last);
         }
     });
     Reply::stream("application/json", receiver)

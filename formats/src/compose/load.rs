@@ -158,30 +158,30 @@ impl<'a> Loader<'a> {
         scope: &FileScope,
         including: &mut Vec<String>,
     ) -> Option<Node> {
-        let mut whole: Option<Node> = None;
+        let mut merged: Option<Node> = None;
         for name in names {
             for mut tree in self.load_documents(name, &scope.folder, scope, &start(name)).unwrap_or_default()
             {
                 if let Some(includes) = take(&mut tree, "include") {
                     including.push(name.clone());
-                    whole = self.include(whole, &includes, scope, including);
+                    merged = self.include(merged, &includes, scope, including);
                     including.pop();
                 }
-                self.extend(name, &mut tree, whole.as_ref(), scope);
-                whole = match whole {
+                self.extend(name, &mut tree, merged.as_ref(), scope);
+                merged = match merged {
                     Some(base) => self.merge_values(base, tree, &[]),
                     None => Some(tree),
                 };
             }
         }
-        whole
+        merged
     }
 
     /// The documents of one file, merged.
     fn load_file(&mut self, name: &str, folder: &str, scope: &FileScope, from: &Location) -> Option<Node> {
         let mut documents = self.load_documents(name, folder, scope, from)?.into_iter();
         let first = documents.next()?;
-        documents.try_fold(first, |base, over| self.merge_values(base, over, &[]))
+        documents.try_fold(first, |base, overlay| self.merge_values(base, overlay, &[]))
     }
 
     /// The interpolated documents of one file, if it exists and can be parsed. `from` is the location that
@@ -329,9 +329,9 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Merges `over` into `base` at a field path. Returns `None` if the values cannot be merged.
-    fn merge_values(&mut self, base: Node, over: Node, path: &[&str]) -> Option<Node> {
-        match merge::merge(base, over, path, &self.merge_tags) {
+    /// Merges `overlay` into `base` at a field path. Returns `None` if the values cannot be merged.
+    fn merge_values(&mut self, base: Node, overlay: Node, path: &[&str]) -> Option<Node> {
+        match merge::merge(base, overlay, path, &self.merge_tags) {
             Ok(merged) => Some(merged),
             Err(clash) => {
                 let path: Vec<&str> = clash.path.iter().map(String::as_str).collect();

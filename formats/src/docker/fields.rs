@@ -128,9 +128,9 @@ impl<'a> Fields<'a> {
 
     /// Records a warning about a key.
     pub(super) fn warn(&self, key: &str, text: impl Into<String>) {
-        let mut noted = self.diagnostics.warnings.borrow_mut();
-        if noted.len() < NOTES_MAX {
-            noted.push(Note { field_path: self.field_path.key(key), text: text.into() });
+        let mut warnings = self.diagnostics.warnings.borrow_mut();
+        if warnings.len() < NOTES_MAX {
+            warnings.push(Note { field_path: self.field_path.key(key), text: text.into() });
         }
     }
 
@@ -163,12 +163,12 @@ impl<'a> Fields<'a> {
     }
 
     /// Consumes a value using `read`, which returns `None` if it is invalid.
-    fn take<T>(&mut self, key: &str, what: &str, read: impl FnOnce(&'a Json) -> Option<T>) -> Option<T> {
+    fn take<T>(&mut self, key: &str, expected: &str, read: impl FnOnce(&'a Json) -> Option<T>) -> Option<T> {
         let json = self.remove(key)?;
         self.record(key, json.clone());
         let value = read(json);
         if value.is_none() {
-            self.reject(key, format!("{} is not {what}", truncate_for_error(json)));
+            self.reject(key, format!("{} is not {expected}", truncate_for_error(json)));
         }
         value
     }
@@ -199,9 +199,9 @@ impl<'a> Fields<'a> {
     }
 
     /// Accepts only one of these strings, which all match the default behavior.
-    pub(super) fn accept_only(&mut self, key: &str, all: &[&str]) {
+    pub(super) fn accept_only(&mut self, key: &str, allowed: &[&str]) {
         self.parse_with(key, |text| {
-            if all.contains(&text) { Ok(()) } else { Err(unknown_value_message(text, all)) }
+            if allowed.contains(&text) { Ok(()) } else { Err(unknown_value_message(text, allowed)) }
         });
     }
 
@@ -245,14 +245,14 @@ impl<'a> Fields<'a> {
         read: impl Fn(&str) -> Result<T, E>,
     ) -> Vec<T> {
         let list = self.take(key, "a list", Json::as_array);
-        let one = |(index, json): (usize, &Json)| {
+        let parse_item = |(index, json): (usize, &Json)| {
             let value = match json.as_str() {
                 Some(text) => read(text).map_err(|error| error.to_string()),
                 None => Err(format!("{} is not a string", truncate_for_error(json))),
             };
-            value.map_err(|why| self.reject_at(self.field_path.key(key).item(index), why)).ok()
+            value.map_err(|reason| self.reject_at(self.field_path.key(key).item(index), reason)).ok()
         };
-        list.into_iter().flatten().enumerate().filter_map(one).collect()
+        list.into_iter().flatten().enumerate().filter_map(parse_item).collect()
     }
 
     /// Whether the mount options contain `on` rather than `off`. Each option is a list that holds the option's name.
@@ -273,7 +273,7 @@ impl<'a> Fields<'a> {
     /// A string map with user-defined keys, such as labels.
     pub(super) fn string_map(&mut self, key: &str) -> BTreeMap<String, String> {
         let object = self.take(key, "an object", Json::as_object);
-        let one = |(name, json): (&String, &Json)| {
+        let parse_entry = |(name, json): (&String, &Json)| {
             if json.as_str().is_none() {
                 self.reject_at(
                     self.field_path.key(key).key(name),
@@ -282,7 +282,7 @@ impl<'a> Fields<'a> {
             }
             Some((name.clone(), json.as_str()?.to_owned()))
         };
-        object.into_iter().flatten().filter_map(one).collect()
+        object.into_iter().flatten().filter_map(parse_entry).collect()
     }
 
     /// Reads a nested object. If it is absent, `read` sees an empty one.
@@ -301,10 +301,11 @@ impl<'a> Fields<'a> {
     ) -> Vec<T> {
         let list = self.take(key, "a list", Json::as_array);
         let field_path = self.field_path.key(key);
-        let one = |(index, json): (usize, &'a Json)| {
+        let parse_item = |(index, json): (usize, &'a Json)| {
             parse_nested(field_path.item(index), Some(json), self.diagnostics, |fields| read(fields, index))
         };
-        let (values, canonical): (Vec<_>, Vec<_>) = list.into_iter().flatten().enumerate().map(one).unzip();
+        let (values, canonical): (Vec<_>, Vec<_>) =
+            list.into_iter().flatten().enumerate().map(parse_item).unzip();
         if list.is_some() {
             self.record(key, canonical.into());
         }
@@ -312,8 +313,8 @@ impl<'a> Fields<'a> {
     }
 }
 
-fn unknown_value_message(text: &str, all: &[&str]) -> String {
-    format!("invalid value `{text}`; expected {}", all.join(" or "))
+fn unknown_value_message(text: &str, allowed: &[&str]) -> String {
+    format!("invalid value `{text}`; expected {}", allowed.join(" or "))
 }
 
 /// A truncated value, for an error message.

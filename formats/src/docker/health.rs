@@ -35,12 +35,12 @@ fn message(probe: &Probe) -> Vec<String> {
 }
 
 /// Parses a health check's `Test` array.
-pub fn parse_test(words: &[String]) -> Result<HealthTest, String> {
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let probe = match words[..] {
+pub fn parse_test(args: &[String]) -> Result<HealthTest, String> {
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let probe = match args[..] {
         [] | [""] => return Ok(HealthTest::Image),
         ["NONE"] => return Ok(HealthTest::None),
-        ["CMD", _, ..] => Probe::Command(words[1..].iter().map(ToString::to_string).collect()),
+        ["CMD", _, ..] => Probe::Command(args[1..].iter().map(ToString::to_string).collect()),
         ["CMD-SHELL", line] => Probe::Shell(line.to_owned()),
         [kind @ ("HTTP" | "HTTPS"), request, ref headers @ ..] => {
             let headers = headers.iter().map(ToString::to_string).collect();
@@ -48,7 +48,7 @@ pub fn parse_test(words: &[String]) -> Result<HealthTest, String> {
         }
         ["GRPC", port] | ["GRPC", port, _] => Probe::Grpc(GrpcProbe {
             port: port.parse().map_err(|_| format!("`{port}` is not a port"))?,
-            service: words[2..].concat(),
+            service: args[2..].concat(),
         }),
         ["TCP", port] => Probe::Tcp(port.parse().map_err(|_| format!("`{port}` is not a port"))?),
         _ => return Err("expected CMD with a command, CMD-SHELL with a shell command, or NONE".into()),

@@ -74,12 +74,16 @@ impl Source<'_> {
         } else if is_service(&object) {
             self.declare_service(object, AbsentKeys::Default, &FieldPath::default(), declared);
         } else if object.get("IPAM").is_none() {
-            let why = "expected a service or a network".to_owned();
-            declared.diagnostics.push(self.field_diagnostic(&FieldPath::default(), Outcome::Rejected, why));
+            let reason = "expected a service or a network".to_owned();
+            declared.diagnostics.push(self.field_diagnostic(
+                &FieldPath::default(),
+                Outcome::Rejected,
+                reason,
+            ));
         } else if text("Scope") == "local" || object.get("Ingress") == Some(&Json::Bool(true)) {
-            let why =
+            let reason =
                 format!("skipping Docker's built-in network {}, which rswarm does not need", text("Name"));
-            declared.diagnostics.push(self.field_diagnostic(&FieldPath::default(), Outcome::Noted, why));
+            declared.diagnostics.push(self.field_diagnostic(&FieldPath::default(), Outcome::Noted, reason));
             if text("Name") == HOST_NETWORK {
                 names.insert(text("Id").to_owned(), HOST_NETWORK.to_owned());
             }
@@ -90,39 +94,45 @@ impl Source<'_> {
         }
     }
 
-    fn declare_service(&self, spec: &Json, absent: AbsentKeys, within: &FieldPath, declared: &mut Declared) {
+    fn declare_service(
+        &self,
+        spec: &Json,
+        absent: AbsentKeys,
+        parent_path: &FieldPath,
+        declared: &mut Declared,
+    ) {
         let read =
             read::parse_service(spec, absent).map(|(draft, notes)| (draft.spec.name.clone(), draft, notes));
-        self.add(read, "service", within, |declared| &mut declared.services, declared);
+        self.add(read, "service", parent_path, |declared| &mut declared.services, declared);
     }
 
     fn add<T>(
         &self,
         read: Result<(String, T, Vec<Note>), Rejection>,
         kind: &str,
-        within: &FieldPath,
-        all: fn(&mut Declared) -> &mut BTreeMap<String, T>,
+        parent_path: &FieldPath,
+        objects_of: fn(&mut Declared) -> &mut BTreeMap<String, T>,
         declared: &mut Declared,
     ) {
-        let here = FieldPath::default();
+        let root_path = FieldPath::default();
         let (outcome, notes) = match read {
             Err(Rejection(notes)) => (Outcome::Rejected, notes),
             Ok((name, object, notes)) => {
-                let is_new = !name.is_empty() && !all(declared).contains_key(&name);
+                let is_new = !name.is_empty() && !objects_of(declared).contains_key(&name);
                 let (outcome, text) = match is_new {
                     true => (Outcome::Applied, format!("{kind} {name}")),
                     false if name.is_empty() => (Outcome::Rejected, format!("the {kind} has no name")),
                     false => (Outcome::Rejected, format!("the {kind} {name} is declared twice")),
                 };
-                declared.diagnostics.push(self.field_diagnostic(&here, outcome, text));
+                declared.diagnostics.push(self.field_diagnostic(&root_path, outcome, text));
                 if is_new {
-                    all(declared).insert(name, object);
+                    objects_of(declared).insert(name, object);
                 }
                 (Outcome::Noted, notes)
             }
         };
         for Note { field_path, text } in notes {
-            let field_path = FieldPath([&within.0[..], &field_path.0[..]].concat());
+            let field_path = FieldPath([&parent_path.0[..], &field_path.0[..]].concat());
             declared.diagnostics.push(self.field_diagnostic(&field_path, outcome, text));
         }
     }

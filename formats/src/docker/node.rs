@@ -65,16 +65,17 @@ pub fn render_node(node: &Node, manager: Option<Manager>, state: &str, root: &st
 }
 
 fn render_generic_resources(inventory: &GenericResources) -> Vec<Struct> {
-    let named = |kind: &String, value: &String| {
-        let one = Struct::new("NamedGenericResource").with("Kind", kind).with("Value", value);
-        Struct::new("GenericResource").with("NamedResourceSpec", one)
+    let render_named = |kind: &String, value: &String| {
+        let named_spec = Struct::new("NamedGenericResource").with("Kind", kind).with("Value", value);
+        Struct::new("GenericResource").with("NamedResourceSpec", named_spec)
     };
     let render_resource = |(kind, resource): (&String, &GenericResource)| match resource {
         GenericResource::Count(count) => {
-            let all = Struct::new("DiscreteGenericResource").with("Kind", kind).with("Value", *count);
-            vec![Struct::new("GenericResource").with("DiscreteResourceSpec", all)]
+            let discrete_spec =
+                Struct::new("DiscreteGenericResource").with("Kind", kind).with("Value", *count);
+            vec![Struct::new("GenericResource").with("DiscreteResourceSpec", discrete_spec)]
         }
-        GenericResource::Named(names) => names.iter().map(|name| named(kind, name)).collect(),
+        GenericResource::Named(names) => names.iter().map(|name| render_named(kind, name)).collect(),
     };
     inventory.iter().flat_map(render_resource).collect()
 }

@@ -72,12 +72,12 @@ pub(super) fn render_ulimits(limits: &BTreeMap<String, Ulimit>) -> Vec<Struct> {
     limits.iter().map(ulimit).collect()
 }
 
-pub(super) fn secret_files(all: &[ContentFile]) -> Vec<Struct> {
-    render_file_references(["SecretID", "SecretName"], all)
+pub(super) fn secret_files(files: &[ContentFile]) -> Vec<Struct> {
+    render_file_references(["SecretID", "SecretName"], files)
 }
 
-pub(super) fn config_files(all: &[ContentFile]) -> Vec<Struct> {
-    render_file_references(["ConfigID", "ConfigName"], all)
+pub(super) fn config_files(files: &[ContentFile]) -> Vec<Struct> {
+    render_file_references(["ConfigID", "ConfigName"], files)
 }
 
 /// Renders secret or config references: Docker's keys, plus the version and the action to take when it changes.

@@ -47,17 +47,17 @@ pub fn render_service_with(
 
 /// Renders a service spec without the settings that have their default value, because some clients compare the
 /// response with their request.
-pub fn sparse_spec(of: &ServiceSpec) -> Struct {
+pub fn sparse_spec(service_spec: &ServiceSpec) -> Struct {
     let defaults = UpdateConfig::default();
-    let stop_grace = of.task.containers.first().map(|container| container.stop_grace);
+    let stop_grace = service_spec.task.containers.first().map(|container| container.stop_grace);
     let is_default_grace = stop_grace == Some(ContainerSpec::new("").stop_grace);
     let settings: [(bool, &[&str]); 4] = [
-        (of.update == defaults, &["UpdateConfig"]),
-        (of.rollback == defaults, &["RollbackConfig"]),
-        (of.task.restart == RestartPolicy::default(), &["TaskTemplate", "RestartPolicy"]),
+        (service_spec.update == defaults, &["UpdateConfig"]),
+        (service_spec.rollback == defaults, &["RollbackConfig"]),
+        (service_spec.task.restart == RestartPolicy::default(), &["TaskTemplate", "RestartPolicy"]),
         (is_default_grace, &["TaskTemplate", "ContainerSpec", "StopGracePeriod"]),
     ];
-    let mut rendered = spec(of);
+    let mut rendered = spec(service_spec);
     for (_, path) in settings.into_iter().filter(|(is_default, _)| *is_default) {
         rendered.remove(path);
     }

@@ -254,8 +254,8 @@ fn apply_spelling(spec: &ServiceSpec, differences: &str) -> Json {
     let mut respelled = canonical.clone();
     differences.into_iter().for_each(|(path, _, sent)| set(&mut respelled, &path, sent));
     // A value's meaning can depend on adjacent fields, which another client may have changed.
-    let means = |json| parse_to_spec(json, AbsentKeys::Kept(spec));
-    if means(&respelled).is_some_and(|sent_spec| Some(sent_spec) == means(&canonical)) {
+    let parse = |json| parse_to_spec(json, AbsentKeys::Kept(spec));
+    if parse(&respelled).is_some_and(|sent_spec| Some(sent_spec) == parse(&canonical)) {
         respelled
     } else {
         canonical

@@ -130,15 +130,15 @@ fn error(task: &Task) -> String {
 
 /// A task's generic resources: its named resources, and counts of the discrete ones.
 fn render_generic_resources(task: &Task) -> Vec<Struct> {
-    let resource = |form: &'static str, kind: &String, value: Value| {
-        let amount = Struct::new(form).with("Kind", kind).with("Value", value);
-        Struct::new("GenericResource").with(form, amount)
+    let resource = |variant: &'static str, kind: &String, value: Value| {
+        let amount = Struct::new(variant).with("Kind", kind).with("Value", value);
+        Struct::new("GenericResource").with(variant, amount)
     };
     let named = task.claims.iter().flat_map(|(kind, names)| names.iter().map(move |name| (kind, name)));
     let named = named.map(|(kind, name)| resource("NamedResourceSpec", kind, name.into()));
-    let counted = task.spec.resources.generic.iter().filter(|(kind, _)| !task.claims.contains_key(*kind));
-    let counted = counted.map(|(kind, count)| resource("DiscreteResourceSpec", kind, (*count).into()));
-    named.chain(counted).collect()
+    let discrete = task.spec.resources.generic.iter().filter(|(kind, _)| !task.claims.contains_key(*kind));
+    let discrete = discrete.map(|(kind, count)| resource("DiscreteResourceSpec", kind, (*count).into()));
+    named.chain(discrete).collect()
 }
 
 #[cfg(test)]

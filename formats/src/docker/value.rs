@@ -189,21 +189,21 @@ impl Value {
             Self::Duration(duration) => write!(out, "{}", duration.as_nanos()),
             Self::Time(at) => write_quoted(out, &format_rfc3339(*at)),
             Self::List(values) => {
-                write_block(out, indent, ['[', ']'], values.iter(), |out, value, deeper| {
-                    value.json(out, deeper)
+                write_block(out, indent, ['[', ']'], values.iter(), |out, value, inner_indent| {
+                    value.json(out, inner_indent)
                 })
             }
             Self::Map(values) => {
-                write_block(out, indent, ['{', '}'], values.iter(), |out, (key, value), deeper| {
-                    write_entry(out, key, value, deeper)
+                write_block(out, indent, ['{', '}'], values.iter(), |out, (key, value), inner_indent| {
+                    write_entry(out, key, value, inner_indent)
                 })
             }
             Self::Struct(Struct { serialized: Some(json), .. }) => out.write_str(json),
             Self::Struct(object) => {
                 let rendered =
                     object.fields.iter().filter(|field| field.is_always_shown || !field.value.is_blank());
-                write_block(out, indent, ['{', '}'], rendered, |out, field, deeper| {
-                    write_entry(out, &field.name, &field.value, deeper)
+                write_block(out, indent, ['{', '}'], rendered, |out, field, inner_indent| {
+                    write_entry(out, &field.name, &field.value, inner_indent)
                 })
             }
         }
@@ -255,9 +255,9 @@ fn write_block<T>(
     indent: Option<usize>,
     [open, close]: [char; 2],
     items: impl Iterator<Item = T>,
-    mut one: impl FnMut(&mut String, T, Option<usize>) -> fmt::Result,
+    mut write_item: impl FnMut(&mut String, T, Option<usize>) -> fmt::Result,
 ) -> fmt::Result {
-    let deeper = indent.map(|depth| depth + 1);
+    let inner_indent = indent.map(|depth| depth + 1);
     let line = |out: &mut String, depth: Option<usize>| match depth {
         Some(depth) => write!(out, "\n{:1$}", "", depth * 4),
         None => Ok(()),
@@ -269,8 +269,8 @@ fn write_block<T>(
             out.push(',');
         }
         any = true;
-        line(out, deeper)?;
-        one(out, item, deeper)?;
+        line(out, inner_indent)?;
+        write_item(out, item, inner_indent)?;
     }
     if any {
         line(out, indent)?;
@@ -312,13 +312,13 @@ impl fmt::Display for Value {
 fn write_space_separated<T>(
     f: &mut fmt::Formatter<'_>,
     items: impl Iterator<Item = T>,
-    one: impl Fn(&mut fmt::Formatter<'_>, T) -> fmt::Result,
+    write_item: impl Fn(&mut fmt::Formatter<'_>, T) -> fmt::Result,
 ) -> fmt::Result {
     for (index, item) in items.enumerate() {
         if index > 0 {
             f.write_char(' ')?;
         }
-        one(f, item)?;
+        write_item(f, item)?;
     }
     Ok(())
 }

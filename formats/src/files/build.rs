@@ -124,12 +124,14 @@ impl Build {
 }
 
 impl<'a> BuildOrder<'a> {
-    /// Orders the builds of the `wanted` services, and of the services that they use as contexts.
-    pub fn new(all: &'a BTreeMap<String, Build>, wanted: &BTreeSet<String>) -> Self {
+    /// Orders the builds of the `requested` services, and of the services that they use as contexts.
+    pub fn new(builds: &'a BTreeMap<String, Build>, requested: &BTreeSet<String>) -> Self {
         let (mut order, mut needed) = (Self::default(), BTreeMap::<&str, Dependencies>::new());
-        let mut next = Vec::from_iter(wanted.iter().rev());
+        let mut next = Vec::from_iter(requested.iter().rev());
         while let Some(name) = next.pop() {
-            let Some(build) = all.get(name).filter(|_| !needed.contains_key(name.as_str())) else { continue };
+            let Some(build) = builds.get(name).filter(|_| !needed.contains_key(name.as_str())) else {
+                continue;
+            };
             needed.insert(name, build.dependencies().map(|it| (it.clone(), Condition::Completed)).collect());
             next.extend(build.dependencies());
             order.diagnostics.extend_from_slice(&build.diagnostics);
@@ -138,16 +140,16 @@ impl<'a> BuildOrder<'a> {
         order.diagnostics.extend(stuck.into_iter().find_map(|name| {
             let cycle = find_cycle_through(name, |name| needed.get(name))?;
             Some(
-                all[name]
+                builds[name]
                     .diagnostic(Outcome::Rejected, format!("`additional_contexts` form a cycle: {cycle}")),
             )
         }));
         let mut rounds = BTreeMap::<&str, usize>::new();
         for name in sorted {
-            let after = all[name].dependencies().filter_map(|other| rounds.get(other.as_str())).max();
+            let after = builds[name].dependencies().filter_map(|other| rounds.get(other.as_str())).max();
             let round = after.map_or(0, |round| round + 1);
             rounds.insert(name, round);
-            order.add(round, &all[name]);
+            order.add(round, &builds[name]);
         }
         order.diagnostics.extend(order.name_conflicts());
         order

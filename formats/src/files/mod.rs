@@ -123,10 +123,10 @@ impl Declared {
         self.diagnostics.iter().all(|warning| warning.outcome != Outcome::Rejected)
     }
 
-    /// Keeps only the `named` services and the objects they use, plus their dependencies if `has_dependencies` is set.
-    pub fn select(&mut self, named: &BTreeSet<String>, has_dependencies: bool) {
+    /// Keeps only the `names` services and the objects they use, plus their dependencies if `has_dependencies` is set.
+    pub fn select(&mut self, names: &BTreeSet<String>, has_dependencies: bool) {
         let (mut others, mut next) =
-            (std::mem::take(&mut self.services), Vec::from_iter(named.iter().cloned()));
+            (std::mem::take(&mut self.services), Vec::from_iter(names.iter().cloned()));
         while let Some(name) = next.pop() {
             let Some(service) = others.remove(&name) else { continue };
             next.extend(service.spec.depends_on.keys().filter(|_| has_dependencies).cloned());

@@ -17,8 +17,8 @@ pub fn format_duration(duration: Duration) -> String {
         };
         return format!("{}{unit}", format_decimal(nanos, scale));
     }
-    let (minutes, rest) = (nanos / 60_000_000_000, nanos % 60_000_000_000);
-    let seconds = format_decimal(rest, 1_000_000_000);
+    let (minutes, remainder) = (nanos / 60_000_000_000, nanos % 60_000_000_000);
+    let seconds = format_decimal(remainder, 1_000_000_000);
     match (minutes / 60, minutes % 60) {
         (0, 0) => format!("{seconds}s"),
         (0, minutes) => format!("{minutes}m{seconds}s"),
@@ -28,11 +28,11 @@ pub fn format_duration(duration: Duration) -> String {
 
 /// `value / scale`, exactly, without trailing zeros; `scale` is a power of ten.
 fn format_decimal(value: u128, scale: u128) -> String {
-    let (whole, rest) = (value / scale, value % scale);
-    if rest == 0 {
+    let (whole, remainder) = (value / scale, value % scale);
+    if remainder == 0 {
         return whole.to_string();
     }
-    let digits = format!("{:01$}", rest, scale.ilog10() as usize);
+    let digits = format!("{:01$}", remainder, scale.ilog10() as usize);
     format!("{whole}.{}", digits.trim_end_matches('0'))
 }
 
@@ -104,7 +104,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let error = || format!("`{text}` is not a size; use for example 64m, 1g or 1048576");
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
-    let power = match unit.trim().to_ascii_lowercase().as_str() {
+    let exponent = match unit.trim().to_ascii_lowercase().as_str() {
         "" | "b" => 0,
         "k" | "kb" | "kib" => 1,
         "m" | "mb" | "mib" => 2,
@@ -113,7 +113,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
         "p" | "pb" | "pib" => 5,
         _ => return Err(error()),
     };
-    let bytes = parse_fixed_point(number, 1 << (10 * power)).ok_or_else(error)?;
+    let bytes = parse_fixed_point(number, 1 << (10 * exponent)).ok_or_else(error)?;
     i64::try_from(bytes).ok().and_then(|bytes| u64::try_from(bytes).ok()).ok_or_else(error)
 }
 

@@ -14,11 +14,11 @@ pub fn parse_label(text: &str) -> Result<(String, String), String> {
 
 /// A line of `/etc/hosts`: `NAME:ADDRESS`, or `NAME=ADDRESS`.
 pub fn parse_extra_host(text: &str) -> Result<(String, IpAddr), String> {
-    let wrong = || format!("`{text}` is not NAME:ADDRESS, for example db:192.0.2.7");
-    let (name, address) = text.split_once(['=', ':']).ok_or_else(wrong)?;
+    let invalid = || format!("`{text}` is not NAME:ADDRESS, for example db:192.0.2.7");
+    let (name, address) = text.split_once(['=', ':']).ok_or_else(invalid)?;
     let address = address.trim_start_matches('[').trim_end_matches(']');
-    let address = parse_host_address(address).ok_or_else(wrong)?;
-    if name.is_empty() { Err(wrong()) } else { Ok((name.into(), address)) }
+    let address = parse_host_address(address).ok_or_else(invalid)?;
+    if name.is_empty() { Err(invalid()) } else { Ok((name.into(), address)) }
 }
 
 /// Docker's keyword for the address of the container's host.
@@ -36,11 +36,11 @@ pub fn host_address_text(address: IpAddr) -> String {
 
 /// A ulimit: `NAME=SOFT[:HARD]`; -1 means unlimited.
 pub fn parse_ulimit(text: &str) -> Result<(String, Ulimit), String> {
-    let wrong = || format!("`{text}` is not NAME=SOFT[:HARD], for example nofile=1024:4096");
-    let (name, limits) = text.split_once('=').ok_or_else(wrong)?;
+    let invalid = || format!("`{text}` is not NAME=SOFT[:HARD], for example nofile=1024:4096");
+    let (name, limits) = text.split_once('=').ok_or_else(invalid)?;
     let number = |text: &str| match text {
         "-1" | "unlimited" => Ok(Ulimit::UNLIMITED),
-        text => text.parse().map_err(|_| wrong()),
+        text => text.parse().map_err(|_| invalid()),
     };
     let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
     Ok((name.into(), Ulimit { soft: number(soft)?, hard: number(hard)? }))

@@ -21,10 +21,10 @@ pub fn matches(pattern: &str, text: &str) -> bool {
 
 /// Whether a character is in a set such as `a-z_`.
 fn is_in_class(set: &str, c: char) -> bool {
-    let (others, set) = set.strip_prefix('^').map_or((false, set), |set| (true, set));
+    let (is_negated, set) = set.strip_prefix('^').map_or((false, set), |set| (true, set));
     let set: Vec<char> = set.chars().collect();
     let range = set.windows(3).any(|range| range[1] == '-' && (range[0]..=range[2]).contains(&c));
-    (range || set.contains(&c)) != others
+    (range || set.contains(&c)) != is_negated
 }
 
 #[cfg(test)]

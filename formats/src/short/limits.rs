@@ -40,10 +40,10 @@ pub fn parse_storage_size(text: &str) -> Result<u64, String> {
 
 /// A ratio from 0 to 1, in thousandths.
 pub fn parse_permille(text: &str) -> Result<u16, String> {
-    let wrong = || format!("`{text}` is not a ratio; use a number from 0 to 1, for example 0.25");
-    let share: f64 = text.parse().map_err(|_| wrong())?;
+    let invalid = || format!("`{text}` is not a ratio; use a number from 0 to 1, for example 0.25");
+    let share: f64 = text.parse().map_err(|_| invalid())?;
     if !(0.0..=1.0).contains(&share) {
-        return Err(wrong());
+        return Err(invalid());
     }
     // Round down, so that the ratio never allows more failures than specified.
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it lies between 0 and 1000")]

@@ -134,13 +134,13 @@ impl ShortMount {
                 "" | "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" => {}
                 other => {
                     let mode = Propagation::from_name(other);
-                    let wrong = || {
+                    let invalid = || {
                         format!(
                             "unknown mount option `{}`; expected ro, nocopy or rslave",
                             sanitize_for_display(other)
                         )
                     };
-                    mount.propagation = mode.ok_or_else(wrong)?;
+                    mount.propagation = mode.ok_or_else(invalid)?;
                 }
             }
         }
@@ -170,7 +170,7 @@ pub fn parse_volume(text: &str) -> Result<Mount, String> {
             upload: None,
         });
     }
-    require_absolute(&source).map_err(|why| format!("{why} of the node that runs the container"))?;
+    require_absolute(&source).map_err(|reason| format!("{reason} of the node that runs the container"))?;
     Ok(Mount::Bind { source, target, read_only, propagation, scope: Default::default() })
 }
 

@@ -15,9 +15,9 @@ pub fn port_range(text: &str) -> Result<Vec<PortSpec>, String> {
     let (rest, targets) = ports.rsplit_once(':').unwrap_or(("", ports));
     let (address, published) = rest.rsplit_once(':').unwrap_or(("", rest));
     // The ports of a range share all other settings.
-    let like = PortSpec { host_ip: parse_host_ip(address)?, ..port(&format!("1{protocol}"))? };
+    let template = PortSpec { host_ip: parse_host_ip(address)?, ..port(&format!("1{protocol}"))? };
     let pairs = port_pairs(published, targets)?.into_iter();
-    Ok(pairs.map(|(published, target)| PortSpec { published, target, ..like.clone() }).collect())
+    Ok(pairs.map(|(published, target)| PortSpec { published, target, ..template.clone() }).collect())
 }
 
 /// The address to which a port is bound; `None` for all addresses.
@@ -79,8 +79,8 @@ pub fn port(text: &str) -> Result<PortSpec, String> {
         host_ip: None,
     };
     if !text.contains('=') {
-        let (ports, named) = text.split_once('/').unwrap_or((text, "tcp"));
-        spec.protocol = parse_protocol(named)?;
+        let (ports, protocol_name) = text.split_once('/').unwrap_or((text, "tcp"));
+        spec.protocol = parse_protocol(protocol_name)?;
         let (published, target) = match ports.split_once(':') {
             Some((_, rest)) if rest.contains(':') => {
                 return Err("expected PUBLISHED:TARGET, without an address".into());

@@ -27,8 +27,8 @@ pub fn parse_time_ms_in(text: &str, now_ms: u64, offset: impl Fn(u64) -> i32) ->
     let error =
         || format!("`{text}` is not a time; use for example 10m, 2026-11-20T23:07:07+01:00 or 1795215600");
     if let Ok(duration) = parse_duration(text) {
-        let back = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        return Ok(now_ms.saturating_sub(back));
+        let ago_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        return Ok(now_ms.saturating_sub(ago_ms));
     }
     if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
         return parse_fixed_point(text, 1000).and_then(|ms| u64::try_from(ms).ok()).ok_or_else(error);

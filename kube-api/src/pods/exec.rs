@@ -28,7 +28,7 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
     let task = target::find_task(call, &state)?;
     let container = target::container_reference(&task, target::find_container(call, &task)?);
     let handshake = Handshake::new(call, &PROTOCOLS)?;
-    let (stdin, wanted) = (call.flag("stdin"), [call.flag("stdout"), call.flag("stderr")]);
+    let (stdin, output_flags) = (call.flag("stdin"), [call.flag("stdout"), call.flag("stderr")]);
     // The client sends the real size in its first message.
     let tty = call.flag("tty").then_some(pb::WindowSize { rows: 24, columns: 80 });
     let args = Vec::from_iter(call.params("command").map(str::to_owned));
@@ -42,8 +42,13 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
     Ok(handshake.accept(move |Messages { incoming, outgoing }| async move {
         let ((input, inputs), (credit, credits)) = (input_channel(), watch::channel(0));
         let output = async {
-            relay_output(TaskOutput::open(client, container, kind, inputs).await?, &outgoing, wanted, &credit)
-                .await
+            relay_output(
+                TaskOutput::open(client, container, kind, inputs).await?,
+                &outgoing,
+                output_flags,
+                &credit,
+            )
+            .await
         };
         let result = tokio::select! {
             result = output => result,

@@ -42,8 +42,8 @@ pub(super) async fn serve(call: &mut Call) -> Result<Response> {
     if call.flag("previous") {
         select_previous(call, &state, &task, &mut request)?;
     } else if task.observed < Observed::Ready || task.observed == Observed::Rejected {
-        let (pod, why) = (&call.target.name, task.status_text());
-        return Err(ApiError::bad_request(format!("pod {pod:?} is waiting to start: {why}")));
+        let (pod, reason) = (&call.target.name, task.status_text());
+        return Err(ApiError::bad_request(format!("pod {pod:?} is waiting to start: {reason}")));
     }
     let bytes_left = number("limitBytes")?.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX);
     let format = LineFormat { has_timestamps: call.flag("timestamps"), is_mid_line: false, bytes_left };

@@ -64,13 +64,13 @@ fn changes(old: &Object, new: &Object, own_labels: &Labels) -> Result<pb::Update
     }
     let [was_cordoned, is_cordoned] = [old, new].map(|node| node.0["spec"]["unschedulable"].is_true());
     let availability = if is_cordoned { pb::Availability::Pause } else { pb::Availability::Active };
-    let (had, has) = (taints(old), taints(new));
+    let (old_taints, new_taints) = (taints(old), taints(new));
     Ok(pb::UpdateNodeRequest {
         availability: (was_cordoned != is_cordoned).then_some(availability.into()),
         labels_rm: before.keys().filter(|key| !after.contains_key(*key)).cloned().collect(),
         labels_add: after.into_iter().filter(|(key, value)| before.get(key) != Some(value)).collect(),
-        taints_add: has.difference(&had).cloned().collect(),
-        taints_rm: had.difference(&has).cloned().collect(),
+        taints_add: new_taints.difference(&old_taints).cloned().collect(),
+        taints_rm: old_taints.difference(&new_taints).cloned().collect(),
         ..Default::default()
     })
 }

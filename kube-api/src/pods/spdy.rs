@@ -72,14 +72,14 @@ impl Codec {
     }
 
     fn decode_headers(&mut self, block: &[u8]) -> Option<BTreeMap<String, String>> {
-        let mut plain = Vec::with_capacity(HEADER_BYTES_MAX);
-        if let Err(error) = self.inflater.decompress_vec(block, &mut plain, FlushDecompress::Sync) {
+        let mut decompressed = Vec::with_capacity(HEADER_BYTES_MAX);
+        if let Err(error) = self.inflater.decompress_vec(block, &mut decompressed, FlushDecompress::Sync) {
             error.needs_dictionary()?;
             self.inflater.set_dictionary(&spdy_dictionary::build()).ok()?;
             // The zlib header and the dictionary's checksum have been read.
-            self.inflater.decompress_vec(block.get(6..)?, &mut plain, FlushDecompress::Sync).ok()?;
+            self.inflater.decompress_vec(block.get(6..)?, &mut decompressed, FlushDecompress::Sync).ok()?;
         }
-        let mut rest = &plain[..];
+        let mut rest = &decompressed[..];
         let count = rest.try_get_u32().ok()?;
         let mut read_text = || {
             let length = rest.try_get_u32().ok()? as usize;

@@ -40,7 +40,7 @@ impl TaskOutput {
         let open = Input::Open(pb::EnterOpen { task: container, stream_kind: Some(kind) });
         let input = tokio_stream::once(open)
             .chain(ReceiverStream::new(input))
-            .map(|what| pb::EnterInput { what: Some(what) });
+            .map(|payload| pb::EnterInput { what: Some(payload) });
         Ok(Self { messages: client.tasks.enter(input).await?.into_inner(), _permit: permit })
     }
 

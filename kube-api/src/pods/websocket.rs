@@ -89,7 +89,7 @@ async fn run<F: Future>(
     let (received, incoming) = mpsc::channel(QUEUED_MESSAGES_MAX);
     let (outgoing, mut queued) = mpsc::channel::<Vec<u8>>(QUEUED_MESSAGES_MAX);
     let (pings, mut pongs) = mpsc::channel(1);
-    let mut reading = std::pin::pin!(read_messages(BufReader::new(reader), received, pings));
+    let mut read_loop = std::pin::pin!(read_messages(BufReader::new(reader), received, pings));
     let writing = async {
         loop {
             let frame = tokio::select! {
@@ -108,12 +108,12 @@ async fn run<F: Future>(
         std::future::pending::<()>().await;
     };
     tokio::select! {
-        closed = &mut reading => return closed,
+        closed = &mut read_loop => return closed,
         written = writing => written?,
         () = session => {}
     }
     // Closing with unread input would reset the connection, and the client could lose the last messages.
-    timeout(CLOSE_TIMEOUT, reading).await?
+    timeout(CLOSE_TIMEOUT, read_loop).await?
 }
 
 /// Reads until the client's close frame.

@@ -192,10 +192,10 @@ impl<'a> Converter<'a> {
     fn add_files(&mut self, mount: &Field<'a>, source: &Field<'a>, kind: &str, name_key: &str) -> Option<()> {
         let (object, mut added) = (self.find(kind, &source.at(name_key))?, None);
         for (key, data) in object.at("data").map() {
-            let all = [json!({"key": key, "path": key})];
+            let default_items = [json!({"key": key, "path": key})];
             for item in source["items"]
                 .as_array()
-                .map_or(&all[..], Vec::as_slice)
+                .map_or(&default_items[..], Vec::as_slice)
                 .iter()
                 .filter(|it| it["key"] == key)
             {

@@ -60,9 +60,9 @@ struct Converter<'a> {
 }
 
 impl<'a> Converter<'a> {
-    /// The objects of a kind in the namespace of `near`.
-    fn of_kind(&self, near: &Field<'_>, kind: &str) -> Vec<&'a Object> {
-        self.by_kind.get(&[near.object.namespace(), kind]).cloned().unwrap_or_default()
+    /// The objects of a kind in the namespace of `referrer`.
+    fn of_kind(&self, referrer: &Field<'_>, kind: &str) -> Vec<&'a Object> {
+        self.by_kind.get(&[referrer.object.namespace(), kind]).cloned().unwrap_or_default()
     }
 
     /// The object that a field names.

@@ -28,8 +28,8 @@ impl<'a> Converter<'a> {
             let mut mappings = Vec::new();
             let kind = self.take(&spec.at("type"));
             for port in spec.at("ports").list() {
-                let named = declared.items().iter().find(|it| it["name"] == port["targetPort"]);
-                let target = named.map_or(&port["targetPort"], |it| &it["containerPort"]);
+                let named_port = declared.items().iter().find(|it| it["name"] == port["targetPort"]);
+                let target = named_port.map_or(&port["targetPort"], |it| &it["containerPort"]);
                 if !target.is_number() {
                     continue;
                 }

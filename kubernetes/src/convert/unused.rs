@@ -19,15 +19,15 @@ const DEFAULTS: &str = "dnsPolicy=ClusterFirst schedulerName=default-scheduler s
 impl Converter<'_> {
     /// Warns once for each largest part of `field` of which nothing was used.
     pub(super) fn warn_about_unused(&mut self, field: &Field<'_>, key: &str) {
-        let own = (field.object.key(), field.path.clone());
-        if self.used.contains(&own) || is_trivial(key, field) {
+        let field_key = (field.object.key(), field.path.clone());
+        if self.used.contains(&field_key) || is_trivial(key, field) {
             return;
         }
         let mut following = self
             .used
-            .range(&own..)
-            .map_while(|(object, path)| path.strip_prefix(&own.1).filter(|_| *object == own.0));
-        if !following.any(|rest| own.1.is_empty() || rest.starts_with(['.', '['])) {
+            .range(&field_key..)
+            .map_while(|(object, path)| path.strip_prefix(&field_key.1).filter(|_| *object == field_key.0));
+        if !following.any(|rest| field_key.1.is_empty() || rest.starts_with(['.', '['])) {
             return self.diagnostics.warn(field, "not converted");
         }
         for (key, child) in field.map().into_iter().chain(field.list().into_iter().map(|it| ("", it))) {

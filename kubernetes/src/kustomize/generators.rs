@@ -23,7 +23,7 @@ pub(super) fn generate(
             let new = generate_item(loader, file, &entry, kind)?;
             let key = new.object.key();
             let mut existing = Vec::from_iter(items.iter_mut().filter(|item| item.is_known_as(&key)));
-            let fail = |why: &str| Err(file.error(&entry, format!("{key} {why}")));
+            let fail = |reason: &str| Err(file.error(&entry, format!("{key} {reason}")));
             match (entry["behavior"].text(), &mut existing[..]) {
                 ("" | "create", []) => items.push(new),
                 ("" | "create", _) => return fail("already exists; set `behavior` to merge or replace"),
@@ -125,15 +125,15 @@ fn read_data(
 }
 
 fn absorb(old: &mut Item, new: Item, keeps_data: bool) {
-    let (former, new_object) = (&mut old.object.0, &new.object.0);
-    if let Some(fields) = former.as_object_mut() {
+    let (old_object, new_object) = (&mut old.object.0, &new.object.0);
+    if let Some(fields) = old_object.as_object_mut() {
         fields.retain(|key, _| key == "metadata" || keeps_data && (key == "data" || key == "binaryData"));
     }
     for (key, value) in new_object.entries() {
         match key.as_str() {
-            "metadata" => add_metadata(former, value),
-            "data" | "binaryData" => extend(former, key, value),
-            _ => drop(former.as_object_mut().map(|fields| fields.insert(key.clone(), value.clone()))),
+            "metadata" => add_metadata(old_object, value),
+            "data" | "binaryData" => extend(old_object, key, value),
+            _ => drop(old_object.as_object_mut().map(|fields| fields.insert(key.clone(), value.clone()))),
         }
     }
     old.needs_hash &= new.needs_hash;

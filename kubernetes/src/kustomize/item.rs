@@ -31,12 +31,12 @@ impl Item {
         self.former_keys.iter().cloned().chain([self.object.key()])
     }
 
-    pub fn is_known_as(&self, wanted: &ObjectKey) -> bool {
-        let has_namespace = |key: &ObjectKey| or_default(&key.namespace) == or_default(&wanted.namespace);
-        self.object.kind() == wanted.kind
+    pub fn is_known_as(&self, target: &ObjectKey) -> bool {
+        let has_namespace = |key: &ObjectKey| or_default(&key.namespace) == or_default(&target.namespace);
+        self.object.kind() == target.kind
             && self
                 .keys()
-                .any(|key| key.name == wanted.name && (has_namespace(&key) || !is_namespaced(&key.kind)))
+                .any(|key| key.name == target.name && (has_namespace(&key) || !is_namespaced(&key.kind)))
     }
 }
 
@@ -48,14 +48,14 @@ pub(super) fn is_namespaced(kind: &str) -> bool {
     Resource::for_kind(kind).is_none_or(|resource| resource.is_namespaced)
 }
 
-/// Calls `act` with each value at a dotted path, in which a list stands for all of its items.
-pub(super) fn visit(value: &mut Value, path: &str, act: &mut dyn FnMut(&mut Value)) {
+/// Calls `visitor` with each value at a dotted path, in which a list stands for all of its items.
+pub(super) fn visit(value: &mut Value, path: &str, visitor: &mut dyn FnMut(&mut Value)) {
     let (key, rest) = path.split_once('.').unwrap_or((path, ""));
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| visit(item, path, act)),
+        Value::Array(items) => items.iter_mut().for_each(|item| visit(item, path, visitor)),
         Value::Null => {}
-        _ if path.is_empty() => act(value),
-        _ => value.get_mut(key).into_iter().for_each(|inner| visit(inner, rest, act)),
+        _ if path.is_empty() => visitor(value),
+        _ => value.get_mut(key).into_iter().for_each(|inner| visit(inner, rest, visitor)),
     }
 }
 

@@ -40,9 +40,9 @@ impl Kustomization {
         self.object.kind() == "Component"
     }
 
-    pub fn error(&self, field: &Field<'_>, why: impl std::fmt::Display) -> String {
+    pub fn error(&self, field: &Field<'_>, reason: impl std::fmt::Display) -> String {
         let separator = if field.path.is_empty() { "" } else { ": " };
-        format!("{}: {}{separator}{why}", self.source.locate(&field.path), field.path)
+        format!("{}: {}{separator}{reason}", self.source.locate(&field.path), field.path)
     }
 }
 
@@ -66,8 +66,9 @@ impl<'a> Loader<'a> {
     }
 
     pub fn kustomization(&mut self, directory: &Path) -> Result<Kustomization, String> {
-        let found = FILE_NAMES.iter().filter_map(|name| self.files.canonicalize(&directory.join(name)).ok());
-        let [path] = &Vec::from_iter(found)[..] else {
+        let candidates =
+            FILE_NAMES.iter().filter_map(|name| self.files.canonicalize(&directory.join(name)).ok());
+        let [path] = &Vec::from_iter(candidates)[..] else {
             return Err(format!(
                 "{} must be a directory with one {}",
                 self.files.display(directory),
@@ -79,7 +80,7 @@ impl<'a> Loader<'a> {
             return Err(format!("{name}: expected one YAML document"));
         };
         let file = Kustomization { directory: directory.to_owned(), object: Object(value), source };
-        shape::check(&file.object.root(), &|field, why| file.error(field, why))?;
+        shape::check(&file.object.root(), &|field, reason| file.error(field, reason))?;
         Ok(file)
     }
 
@@ -123,15 +124,15 @@ impl<'a> Loader<'a> {
         if !path.starts_with(&file.directory) {
             return Err(file.error(entry, format!("`{name}` is outside the kustomization's directory")));
         }
-        self.read(&path).map_err(|why| file.error(entry, why))
+        self.read(&path).map_err(|reason| file.error(entry, reason))
     }
 
     fn locate(&self, file: &Kustomization, entry: &Field<'_>, name: &str) -> Result<PathBuf, String> {
-        self.files.canonicalize(&file.directory.join(name)).map_err(|why| {
+        self.files.canonicalize(&file.directory.join(name)).map_err(|reason| {
             let is_remote = ["://", "git@", "github.com/", "?ref="].iter().any(|part| name.contains(part));
             file.error(
                 entry,
-                if is_remote { format!("URLs are not supported; {USE_KUSTOMIZE}") } else { why },
+                if is_remote { format!("URLs are not supported; {USE_KUSTOMIZE}") } else { reason },
             )
         })
     }

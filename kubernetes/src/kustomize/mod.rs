@@ -46,9 +46,9 @@ fn accumulate(
     items: &mut Vec<Item>,
 ) -> Result<(), String> {
     if parents.contains(&file.directory) || parents.len() >= DEPTH_MAX {
-        let why =
+        let reason =
             format!("the kustomization includes itself, or is nested more than {DEPTH_MAX} levels deep");
-        return Err(file.error(&file.object.root(), why));
+        return Err(file.error(&file.object.root(), reason));
     }
     let parents = [parents, std::slice::from_ref(&file.directory)].concat();
     for entry in [file.list("resources"), file.list("bases")].concat() {

@@ -23,7 +23,7 @@ pub(super) fn apply(
             _ => return Err(file.error(&entry, "expected either `patch` or `path`")),
         };
         for patch in patches {
-            apply_one(loader, &entry, Object(patch), items).map_err(|why| file.error(&entry, why))?;
+            apply_one(loader, &entry, Object(patch), items).map_err(|reason| file.error(&entry, reason))?;
         }
     }
     Ok(())
@@ -35,17 +35,17 @@ fn apply_one(
     patch: Object,
     items: &mut Vec<Item>,
 ) -> Result<(), String> {
-    let (wanted, mut patch) = (patch.key(), patch.0);
+    let (patch_key, mut patch) = (patch.key(), patch.0);
     let target = entry.at("target").present().map(|target| Target::new(&target)).transpose()?;
     let is_selected =
-        |item: &Item| target.as_ref().map_or_else(|| item.is_known_as(&wanted), |it| it.matches(item));
+        |item: &Item| target.as_ref().map_or_else(|| item.is_known_as(&patch_key), |it| it.matches(item));
     match items.iter().filter(|item| is_selected(item)).count() {
         _ if target.is_some() => {}
         _ if patch.is_array() => return Err("a JSON patch needs a `target`".into()),
         1 => {}
         count => {
             return Err(format!(
-                "the patch for {wanted} matches {count} objects; check its name and namespace"
+                "the patch for {patch_key} matches {count} objects; check its name and namespace"
             ));
         }
     }
@@ -69,7 +69,7 @@ fn apply_one(
             Value::Array(operations) => apply_operations(&mut item.object.0, operations),
             _ => patch::strategic(&key.kind, &mut item.object.0, &patch),
         };
-        patched.map_err(|why| format!("cannot patch {key}: {why}"))?;
+        patched.map_err(|reason| format!("cannot patch {key}: {reason}"))?;
         loader.charge(item.object.0.to_string().len().saturating_sub(bytes))?;
         if item.object.key() != key {
             item.former_keys.push(key);

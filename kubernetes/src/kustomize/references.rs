@@ -64,10 +64,10 @@ pub(super) fn follow_renames(items: &mut [Item]) -> Result<(), String> {
                     }
                 }
                 Ok(None) => {}
-                Err(why) => outcome = Err(why),
+                Err(reason) => outcome = Err(reason),
             });
         }
-        outcome.map_err(|why| format!("{}: {}: {why}", item.source.locate(""), item.object.key()))?;
+        outcome.map_err(|reason| format!("{}: {}: {reason}", item.source.locate(""), item.object.key()))?;
         updated.push(value);
     }
     items.iter_mut().zip(updated).for_each(|(item, value)| item.object.0 = value);
@@ -88,20 +88,20 @@ fn find_target(
         let own = or_default(item.object.namespace());
         let is_near = own == or_default(referrer.object.namespace()) || Some(own) == namespace;
         (is_near || !is_namespaced(kind) || !is_namespaced(referrer.object.kind()))
-            && namespace.is_none_or(|wanted| item.keys().any(|key| or_default(&key.namespace) == wanted))
+            && namespace.is_none_or(|expected| item.keys().any(|key| or_default(&key.namespace) == expected))
     };
     let had_name = |item: &&Item| item.former_keys.iter().any(|key| key.name == name && key.kind == kind);
-    let mut found = Vec::from_iter(items.iter().filter(had_name).filter(is_visible));
+    let mut candidates = Vec::from_iter(items.iter().filter(had_name).filter(is_visible));
     // A base that is included several times refers to its own copy.
     let own = &referrer.affixes;
-    if found.len() > 1 {
-        found.retain(|item| item.affixes.ends_with(own) || own.ends_with(&item.affixes));
+    if candidates.len() > 1 {
+        candidates.retain(|item| item.affixes.ends_with(own) || own.ends_with(&item.affixes));
     }
-    if found.len() > 1 {
-        found.retain(|item| item.affixes.is_empty() == own.is_empty());
+    if candidates.len() > 1 {
+        candidates.retain(|item| item.affixes.is_empty() == own.is_empty());
     }
-    match found.iter().all(|item| item.object.name() == found[0].object.name()) {
-        true => Ok(found.first().map(|item| item.object.key())),
+    match candidates.iter().all(|item| item.object.name() == candidates[0].object.name()) {
+        true => Ok(candidates.first().map(|item| item.object.key())),
         false => Err(format!("several objects were once named {kind}/{name}")),
     }
 }

@@ -56,9 +56,9 @@ pub(super) fn check(root: &Field<'_>, locate: Locate<'_>) -> Result<(), String> 
 }
 
 fn check_field(field: &Field<'_>, shape: &Shape, locate: Locate<'_>) -> Result<(), String> {
-    let expect = |is_valid: bool, what: &str| match is_valid {
+    let expect = |is_valid: bool, expected: &str| match is_valid {
         true => Ok(()),
-        false => Err(locate(field, format!("expected {what}"))),
+        false => Err(locate(field, format!("expected {expected}"))),
     };
     match shape {
         _ if field.is_null() => Ok(()),

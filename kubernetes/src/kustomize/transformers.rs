@@ -30,10 +30,11 @@ pub(super) fn add_affixes(item: &mut Item, settings: &Value) {
 }
 
 pub(super) fn add_metadata(object: &mut Object, settings: &Value) {
-    let listed = settings["labels"].items().iter();
-    let listed =
-        listed.map(|it| (&it["pairs"], it["includeTemplates"].is_true(), it["includeSelectors"].is_true()));
-    for (labels, in_templates, in_selectors) in listed.chain([(&settings["commonLabels"], true, true)]) {
+    let label_entries = settings["labels"].items().iter();
+    let label_entries = label_entries
+        .map(|it| (&it["pairs"], it["includeTemplates"].is_true(), it["includeSelectors"].is_true()));
+    for (labels, in_templates, in_selectors) in label_entries.chain([(&settings["commonLabels"], true, true)])
+    {
         extend(&mut object.0, "metadata.labels", labels);
         if in_templates || in_selectors {
             add_to_templates(object, "labels", labels);

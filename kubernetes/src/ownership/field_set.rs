@@ -108,8 +108,8 @@ impl FieldSet {
                 (_, field) => format!(".{field}"),
             };
             let step: String = step.chars().take(NAME_CHARS_MAX).collect();
-            let within = child.paths(max - paths.len());
-            paths.extend(within.into_iter().map(|rest| format!("{step}{rest}")));
+            let child_paths = child.paths(max - paths.len());
+            paths.extend(child_paths.into_iter().map(|rest| format!("{step}{rest}")));
         }
         paths
     }
@@ -118,10 +118,10 @@ impl FieldSet {
         if !node.divides(new) {
             return Self { is_member: old != Some(new), ..Self::default() };
         }
-        let (former, parts) = (old.map(|it| node.parts(it)).unwrap_or_default(), node.parts(new));
+        let (old_parts, parts) = (old.map(|it| node.parts(it)).unwrap_or_default(), node.parts(new));
         let mut set = Self { is_member: old.is_none() && parts.is_empty(), ..Self::default() };
         for (name, (inner, value)) in parts {
-            let old = former.get(&name).map(|it| it.1);
+            let old = old_parts.get(&name).map(|it| it.1);
             let mut child = Self::compare(inner, old, value);
             child.is_member |= old.is_none() && matches!(node, Node::List(_));
             if !child.is_empty() {
@@ -144,9 +144,9 @@ impl FieldSet {
     fn owned_fields(mut self, object: &Object) -> Self {
         self.is_member = false;
         if object.kind() == "Secret"
-            && let Some(plain) = self.children.remove("f:stringData")
+            && let Some(string_data) = self.children.remove("f:stringData")
         {
-            self.children.entry("f:data".into()).or_default().add(&plain);
+            self.children.entry("f:data".into()).or_default().add(&string_data);
         }
         if let Some(metadata) = self.children.get_mut("f:metadata") {
             metadata.is_member = false;

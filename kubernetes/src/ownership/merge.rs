@@ -8,16 +8,16 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// Removes the fields that the manager applied before, unless they are still `owned` by it or by another manager.
 pub(super) fn prune(node: Node, value: &mut Value, before: Option<&FieldSet>, owned: Option<&FieldSet>) {
-    let within = |name: &str| (before.and_then(|it| it.child(name)), owned.and_then(|it| it.child(name)));
+    let child_sets = |name: &str| (before.and_then(|it| it.child(name)), owned.and_then(|it| it.child(name)));
     match (node, value) {
         (Node::List(list), Value::Array(items)) => items.retain_mut(|item| {
-            let (before, owned) = within(&item_name(list, item));
+            let (before, owned) = child_sets(&item_name(list, item));
             prune(Node::item(list), item, before, owned);
             // Having changed a field of an item, such as a container's image, does not keep the item.
             !before.is_some_and(|it| it.is_member) || owned.is_some_and(|it| it.is_member)
         }),
         (Node::Struct(_) | Node::Map(_), Value::Object(entries)) => entries.retain(|key, entry| {
-            let (Some(inner), (before, owned)) = (node.entry(key), within(&entry_name(key))) else {
+            let (Some(inner), (before, owned)) = (node.entry(key), child_sets(&entry_name(key))) else {
                 return true;
             };
             // A struct takes its defaults with it. A collection may have entries that nobody owns.

@@ -82,8 +82,12 @@ impl<'a> Ownership<'a> {
         ownership
     }
 
-    /// Records the owners in the prepared object. `shown` is what the client may have read, with its derived fields.
-    pub(crate) fn finish(mut self, object: &mut Object, shown: Option<&Object>) -> Result<(), Vec<Conflict>> {
+    /// Records the owners in the prepared object. `rendered` is what the client may have read, with its derived fields.
+    pub(crate) fn finish(
+        mut self,
+        object: &mut Object,
+        rendered: Option<&Object>,
+    ) -> Result<(), Vec<Conflict>> {
         let (mut changed, removed) =
             (FieldSet::changed(&self.live, object), FieldSet::removed(&self.live, object));
         let own = self.entries.iter().position(|it| it.belongs_to(self.manager));
@@ -101,8 +105,8 @@ impl<'a> Ownership<'a> {
             self.check_conflicts(&changed)?;
             own.fields = std::mem::take(&mut self.applied);
         } else {
-            if let Some(shown) = shown {
-                changed = changed.intersection(&FieldSet::changed(shown, object));
+            if let Some(rendered) = rendered {
+                changed = changed.intersection(&FieldSet::changed(rendered, object));
             }
             is_change = !changed.is_empty();
             own.fields.subtract(&removed);
@@ -138,9 +142,9 @@ impl<'a> Ownership<'a> {
         let mut owned = self.applied.clone();
         self.entries.iter().filter(|it| !it.belongs_to(self.manager)).for_each(|it| owned.add(&it.fields));
         let before = self.entries.iter().find(|it| it.belongs_to(self.manager)).map(|it| &it.fields);
-        let (root, mut kept) = (Node::root(&config), self.live.0.clone());
-        merge::prune(root, &mut kept, before, Some(&owned));
-        let mut merged = merge::merge(root, kept, &config.0);
+        let (root, mut pruned) = (Node::root(&config), self.live.0.clone());
+        merge::prune(root, &mut pruned, before, Some(&owned));
+        let mut merged = merge::merge(root, pruned, &config.0);
         if let Some(text) = last_applied {
             object_mut(object_mut(&mut merged, "metadata"), "annotations")[LAST_APPLIED] = text.into();
         }

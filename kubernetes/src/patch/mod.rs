@@ -41,12 +41,12 @@ pub fn merge(target: &mut Value, patch: &Value) -> Result<(), String> {
 /// # Errors
 /// If an operation fails, or the patch or its result is too large.
 pub fn json(target: &mut Value, patch: &Value) -> Result<(), String> {
-    let all = patch.as_array().ok_or("a JSON patch must be a list of operations")?;
+    let operations = patch.as_array().ok_or("a JSON patch must be a list of operations")?;
     let (mut result, mut budget) = (target.clone(), Budget(BYTES_MAX));
-    for (number, operation) in (1..).zip(all) {
-        operations::apply(&mut result, operation, &mut budget).map_err(|why| {
+    for (number, operation) in (1..).zip(operations) {
+        operations::apply(&mut result, operation, &mut budget).map_err(|reason| {
             let path: String = operation["path"].text().escape_debug().take(200).collect();
-            format!("operation {number} at `{path}`: {why}")
+            format!("operation {number} at `{path}`: {reason}")
         })?;
     }
     *target = result;

@@ -12,16 +12,16 @@ pub(super) fn apply(target: &mut Value, operation: &Value, budget: &mut Budget) 
         text.ok_or_else(|| format!("`{key}` must be a JSON pointer, such as /spec/replicas"))
     };
     let (name, path) = (operation["op"].text(), pointer("path")?);
-    let given = operation.get("value").ok_or("`value` is missing");
+    let operand = operation.get("value").ok_or("`value` is missing");
     let value = match name {
-        "add" | "replace" => given?.clone(),
+        "add" | "replace" => operand?.clone(),
         "copy" => target.pointer(pointer("from")?).ok_or("`from` does not exist")?.clone(),
         "move" if path.starts_with(&format!("{}/", pointer("from")?)) => {
             return Err("a value cannot move into itself".into());
         }
         "move" => remove(target, pointer("from")?, budget)?,
         "remove" => return remove(target, path, budget).map(drop),
-        "test" if target.pointer(path).unwrap_or(&Value::Null) == given? => return Ok(()),
+        "test" if target.pointer(path).unwrap_or(&Value::Null) == operand? => return Ok(()),
         "test" => return Err("the test failed".into()),
         _ => return Err("`op` must be add, remove, replace, move, copy or test".into()),
     };

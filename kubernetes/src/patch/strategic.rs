@@ -110,14 +110,14 @@ fn merge_list(field: &FieldSchema, old: Value, patch: &[Value], order: &[Value])
     // The items in `order` follow it. Each other item stays ahead of the existing ones that it preceded.
     let order = positions(order);
     let ranked = items.into_iter().enumerate().map(|(at, item)| (order.get(&identify(&item)), at, item));
-    let (mut ordered, others): (Vec<_>, Vec<_>) = ranked.partition(|it| it.0.is_some());
+    let (mut ordered, unranked): (Vec<_>, Vec<_>) = ranked.partition(|it| it.0.is_some());
     ordered.sort_by_key(|it| it.0);
-    let (mut others, mut result) = (others.into_iter().peekable(), Vec::new());
+    let (mut unranked, mut result) = (unranked.into_iter().peekable(), Vec::new());
     for (_, at, item) in ordered {
-        while let Some(other) = others.next_if(|other| other.1 < at && at < old_count) {
+        while let Some(other) = unranked.next_if(|other| other.1 < at && at < old_count) {
             result.push(other.2);
         }
         result.push(item);
     }
-    Ok(result.into_iter().chain(others.map(|it| it.2)).collect())
+    Ok(result.into_iter().chain(unranked.map(|it| it.2)).collect())
 }

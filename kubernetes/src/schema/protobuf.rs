@@ -50,14 +50,14 @@ impl<'a> Wire<'a> {
 
     /// The fields 1 to `N` of a message.
     fn fields<const N: usize>(self) -> Option<[Self; N]> {
-        let (mut rest, mut all) = (self.bytes()?, [Self::Absent; N]);
+        let (mut rest, mut fields) = (self.bytes()?, [Self::Absent; N]);
         while !rest.is_empty() {
             let (number, value) = read_field(&mut rest)?;
             if (1..=N as u64).contains(&number) {
-                all[number as usize - 1] = value;
+                fields[number as usize - 1] = value;
             }
         }
-        Some(all)
+        Some(fields)
     }
 }
 

@@ -108,7 +108,7 @@ pub(super) fn field_by_number(type_name: &str, number: u64) -> Option<&'static F
 }
 
 fn parse_fields(lines: &BTreeMap<&str, &'static str>, type_name: &str) -> Vec<FieldSchema> {
-    let mut all = Vec::new();
+    let mut fields = Vec::new();
     for text in lines.get(type_name).copied().unwrap_or_default().split_whitespace() {
         let mut parts = text.split(':');
         let [name, item, number, flags, merge_key] =
@@ -119,7 +119,7 @@ fn parse_fields(lines: &BTreeMap<&str, &'static str>, type_name: &str) -> Vec<Fi
             _ => (Shape::Single, item),
         };
         if name.is_empty() {
-            all.extend(parse_fields(lines, item).into_iter().map(|it| FieldSchema { number: 0, ..it }));
+            fields.extend(parse_fields(lines, item).into_iter().map(|it| FieldSchema { number: 0, ..it }));
         }
         let item = match item {
             "string" => Type::String,
@@ -133,7 +133,7 @@ fn parse_fields(lines: &BTreeMap<&str, &'static str>, type_name: &str) -> Vec<Fi
             "any" => Type::Any,
             name => Type::Struct(name),
         };
-        all.push(FieldSchema { name, shape, item, number: number.parse().unwrap_or(0), flags, merge_key });
+        fields.push(FieldSchema { name, shape, item, number: number.parse().unwrap_or(0), flags, merge_key });
     }
-    all
+    fields
 }

@@ -101,15 +101,15 @@ pub(super) fn service_ports(service: &Value, _: Timestamp) -> String {
 
 pub(super) fn endpoints(object: &Value, _: Timestamp) -> String {
     const SHOWN_MAX: usize = 3;
-    let mut all = Vec::new();
+    let mut endpoints = Vec::new();
     for subset in object["subsets"].items() {
         for port in values(subset, "ports.port") {
-            all.extend(values(subset, "addresses.ip").iter().map(|ip| format!("{}:{port}", ip.text())));
+            endpoints.extend(values(subset, "addresses.ip").iter().map(|ip| format!("{}:{port}", ip.text())));
         }
     }
-    match all.len() {
-        ..=SHOWN_MAX => all.join(","),
-        count => format!("{} + {} more...", all[..SHOWN_MAX].join(","), count - SHOWN_MAX),
+    match endpoints.len() {
+        ..=SHOWN_MAX => endpoints.join(","),
+        count => format!("{} + {} more...", endpoints[..SHOWN_MAX].join(","), count - SHOWN_MAX),
     }
 }
 

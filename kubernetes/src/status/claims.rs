@@ -19,8 +19,8 @@ pub(crate) fn slot_claims(state: &State, namespace: Option<&str>, set: Option<&s
     });
     for workload in Workload::list(state, &["StatefulSet"], Scope { namespace, name: set }) {
         let (set, spec) = (&workload.object, &workload.object.0["spec"]);
-        let own = volumes.iter().filter(|it| namespace_of(&it.name) == set.namespace());
-        let mut names = BTreeSet::from_iter(own.map(|it| local_name(&it.name).to_owned()));
+        let in_namespace = volumes.iter().filter(|it| namespace_of(&it.name) == set.namespace());
+        let mut names = BTreeSet::from_iter(in_namespace.map(|it| local_name(&it.name).to_owned()));
         for template in spec["volumeClaimTemplates"].items() {
             let tasks = workload.tasks.iter().filter(|task| task.is_wanted());
             names.extend(

@@ -68,14 +68,15 @@ fn add_task_events(state: &State, task: &Task, pod: &Object, events: &mut Vec<Ob
     }
 }
 
-fn event(about: &Object, reason: &str, message: &str, (at, index): (Timestamp, u64)) -> Object {
-    let identity = meta::uid(&format!("{} {reason} {message}", about.0["metadata"]["uid"]));
+fn event(involved_object: &Object, reason: &str, message: &str, (at, index): (Timestamp, u64)) -> Object {
+    let identity = meta::uid(&format!("{} {reason} {message}", involved_object.0["metadata"]["uid"]));
     // The index makes an object's events sort by time.
-    let name = format!("{}.{index:010x}{identity:.8}", about.name());
-    let namespace = meta::non_empty(about.namespace()).unwrap_or(rswarm_control::model::DEFAULT_NAMESPACE);
+    let name = format!("{}.{index:010x}{identity:.8}", involved_object.name());
+    let namespace =
+        meta::non_empty(involved_object.namespace()).unwrap_or(rswarm_control::model::DEFAULT_NAMESPACE);
     let mut event = meta::derived("Event", (namespace, &name), &identity, at, index);
     for (key, value) in [
-        ("involvedObject", meta::reference(about)),
+        ("involvedObject", meta::reference(involved_object)),
         ("type", if NORMAL_REASONS.contains(&reason) { "Normal" } else { "Warning" }.into()),
         ("reason", reason.into()),
         ("message", message.into()),

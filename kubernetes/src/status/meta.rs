@@ -102,10 +102,10 @@ pub(super) fn set_controller(object: &mut Object, owner: &Object) {
     set(object, "metadata", "ownerReferences", vec![owner]);
 }
 
-pub(super) fn condition(kind: &str, holds: bool, reason: &str, message: &str, since: Timestamp) -> Value {
+pub(super) fn condition(kind: &str, is_true: bool, reason: &str, message: &str, since: Timestamp) -> Value {
     json!({
         "type": kind,
-        "status": if holds { "True" } else { "False" },
+        "status": if is_true { "True" } else { "False" },
         "reason": non_empty(reason),
         "message": non_empty(message),
         "lastTransitionTime": time(since),

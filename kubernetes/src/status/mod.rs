@@ -52,8 +52,8 @@ pub fn get(state: &State, resource: &Resource, namespace: &str, name: &str) -> O
 }
 
 fn select(state: &State, kind: &str, scope: Scope<'_>) -> Vec<Object> {
-    let all = Scope { name: None, ..scope };
-    let workloads = |kinds: &[&str]| Workload::list(state, kinds, all).into_iter();
+    let list_scope = Scope { name: None, ..scope };
+    let workloads = |kinds: &[&str]| Workload::list(state, kinds, list_scope).into_iter();
     let mut objects: Vec<Object> = match kind {
         "Pod" => workloads(workload::KINDS).flat_map(|it| pods::list(&it, scope.name)).collect(),
         _ if workload::KINDS.contains(&kind) => {
@@ -79,8 +79,8 @@ fn select(state: &State, kind: &str, scope: Scope<'_>) -> Vec<Object> {
         "CronJob" => objects.extend(state.cron_jobs().filter_map(|job| native::cron_job(state, job))),
         "Node" => objects.extend(state.nodes().map(|node| cluster::node(state, node))),
         "Namespace" => objects.extend(cluster::namespaces(state)),
-        "Event" => objects.extend(events::list(state, all)),
-        "Endpoints" | "EndpointSlice" => objects.extend(endpoints(state, kind, all)),
+        "Event" => objects.extend(events::list(state, list_scope)),
+        "Endpoints" | "EndpointSlice" => objects.extend(endpoints(state, kind, list_scope)),
         "Service" | "Ingress" | "HTTPRoute" => objects.iter_mut().for_each(|it| network::complete(state, it)),
         _ => {}
     }

@@ -36,8 +36,8 @@ pub(super) fn manifest_of<'a>(state: &'a State, kinds: &[&str], name: &str) -> O
             && kinds.contains(&it.kind.as_str())
             && translate::service_name(&it.name) == name
     };
-    let same = kinds.iter().find_map(|kind| state.manifest(namespace, kind, name));
-    same.or_else(|| state.manifests().find(|it| is_renamed(it))).map(|it| &**it)
+    let same_name = kinds.iter().find_map(|kind| state.manifest(namespace, kind, name));
+    same_name.or_else(|| state.manifests().find(|it| is_renamed(it))).map(|it| &**it)
 }
 
 pub(super) fn workload(state: &State, service: &Service) -> Object {

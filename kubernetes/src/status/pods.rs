@@ -89,11 +89,12 @@ fn pod(workload: &Workload<'_>, service: &Service, task: &Task) -> Object {
         service.spec.mode.is_job() || service.may_complete() && task.observed == Observed::Completed;
     let previous = (task.failures > 0).then(|| previous_attempt(state, task)).flatten();
     let statuses = |key: &str| {
-        let all = pod.0["spec"][key]
+        let container_statuses = pod.0["spec"][key]
             .items()
             .iter()
             .filter_map(|it| containers::status(task, previous, it["name"].text(), is_final));
-        Some(Vec::from_iter(all)).filter(|all| !all.is_empty() && task.node.is_some())
+        Some(Vec::from_iter(container_statuses))
+            .filter(|container_statuses| !container_statuses.is_empty() && task.node.is_some())
     };
     let phase = match task.observed {
         _ if task.is_live() && is_lost(state, task) => "Unknown",
@@ -119,10 +120,10 @@ fn pod(workload: &Workload<'_>, service: &Service, task: &Task) -> Object {
 }
 
 fn previous_attempt<'a>(state: &'a State, task: &Task) -> Option<&'a Task> {
-    let earlier = state.tasks_of(task.service).filter(|it| {
+    let earlier_tasks = state.tasks_of(task.service).filter(|it| {
         (it.slot, it.spec_version) == (task.slot, task.spec_version) && it.meta.number < task.meta.number
     });
-    earlier.max_by_key(|it| it.meta.number).map(|it| &**it)
+    earlier_tasks.max_by_key(|it| it.meta.number).map(|it| &**it)
 }
 
 /// Adds the spec, the labels and the controller.

@@ -96,8 +96,8 @@ const TABLES: &[(&str, &[Column])] = &[
 
 /// A `meta.k8s.io/v1` Table whose rows include the whole objects.
 pub fn table(resource: &Resource, objects: &[Object], now: Timestamp) -> Value {
-    let known = TABLES.iter().find(|(kinds, _)| kinds.split(' ').any(|kind| kind == resource.kind));
-    let columns = known.map_or(&[NAME, AGE][..], |(_, columns)| columns);
+    let definition = TABLES.iter().find(|(kinds, _)| kinds.split(' ').any(|kind| kind == resource.kind));
+    let columns = definition.map_or(&[NAME, AGE][..], |(_, columns)| columns);
     let definitions = columns.iter().map(|(heading, cell)| {
         let name = heading.trim_start_matches('+');
         json!({

@@ -42,15 +42,15 @@ pub(super) struct Revision<'a> {
 
 impl<'a> Workload<'a> {
     pub(super) fn list(state: &'a State, kinds: &[&str], scope: Scope<'_>) -> Vec<Self> {
-        let (mut found, mut translated) = (Vec::new(), BTreeSet::new());
-        let all = Scope { name: None, ..scope };
-        for manifest in all.manifests(state).filter(|it| KINDS.contains(&it.kind.as_str())) {
+        let (mut workloads, mut translated) = (Vec::new(), BTreeSet::new());
+        let list_scope = Scope { name: None, ..scope };
+        for manifest in list_scope.manifests(state).filter(|it| KINDS.contains(&it.kind.as_str())) {
             let service = service_of(state, &manifest.namespace, &manifest.name)
                 .filter(|it| hash_of(&it.spec.task).is_some());
             translated.extend(service.map(|it| it.id));
             if kinds.contains(&manifest.kind.as_str()) && scope.contains(&manifest.namespace, &manifest.name)
             {
-                found.push(Self::new(state, meta::stored(state, manifest), Some(manifest), service));
+                workloads.push(Self::new(state, meta::stored(state, manifest), Some(manifest), service));
             }
         }
         for service in state.services().filter(|it| !translated.contains(&it.id)) {
@@ -59,10 +59,10 @@ impl<'a> Workload<'a> {
                 && scope.contains(namespace_of(name), local_name(name))
                 && !translate::network::is_placeholder(&service.spec)
             {
-                found.push(Self::new(state, native::workload(state, service), None, Some(service)));
+                workloads.push(Self::new(state, native::workload(state, service), None, Some(service)));
             }
         }
-        found
+        workloads
     }
 
     fn new(

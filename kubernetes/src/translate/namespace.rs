@@ -83,12 +83,12 @@ impl Settings {
         };
         let parse = if resource.is_cpu() { quantity::nanos } else { quantity::units };
         let limit = parse(amount).unwrap_or(u64::MAX);
-        let known = self.quota.entry(resource.word().to_owned()).or_insert(limit);
-        if *known != limit {
+        let current_limit = self.quota.entry(resource.word().to_owned()).or_insert(limit);
+        if *current_limit != limit {
             diagnostics
                 .warn(amount, format!("a namespace has one {resource} quota, so the lowest value applies"));
         }
-        *known = limit.min(*known);
+        *current_limit = limit.min(*current_limit);
     }
 
     fn add_limits(&mut self, item: &Field<'_>, diagnostics: &mut Diagnostics) {

@@ -77,9 +77,9 @@ fn skew_limit(
     spread: &Field<'_>,
     diagnostics: &mut Diagnostics,
 ) -> Option<SkewLimit> {
-    let (selector, own) = (spread.at("labelSelector"), template.object);
+    let (selector, workload) = (spread.at("labelSelector"), template.object);
     let selects = |it: &Field<'_>| !selector.is_null() && matches_template(&selector, it);
-    if own.kind() == "DaemonSet" {
+    if workload.kind() == "DaemonSet" {
         diagnostics.warn(spread, "has no effect: a DaemonSet has one pod on each eligible node");
         return None;
     }
@@ -87,8 +87,9 @@ fn skew_limit(
         diagnostics.warn(&selector, "does not match the workload's own pods, so `maxSkew` limits nothing");
         return None;
     }
-    let mut others = context.all().filter(|it| it.name() != own.name()).filter_map(|it| it.pod_template());
-    if let Some(other) = others.find(selects) {
+    let mut other_templates =
+        context.all().filter(|it| it.name() != workload.name()).filter_map(|it| it.pod_template());
+    if let Some(other) = other_templates.find(selects) {
         diagnostics
             .warn(&selector, format!("also matches {}, whose pods are not counted", other.object.key()));
     }

@@ -7,17 +7,17 @@ use crate::{quantity, selector};
 use std::collections::BTreeSet;
 
 pub(super) fn check(type_name: &str, value: &Field<'_>, diagnostics: &mut Diagnostics) {
-    let has = |name: &str| !value.at(name).is_null();
-    let count = |names: &str| names.split(' ').filter(|name| has(name)).count();
+    let has_field = |name: &str| !value.at(name).is_null();
+    let count = |names: &str| names.split(' ').filter(|name| has_field(name)).count();
     let is_zero = |name: &str| quantity::number_or_percentage(&value[name], 100, true) == Some(0);
     let problem = match type_name {
         "PodSpec" => return check_pod(value, diagnostics),
         "ServiceSpec" => return check_service(value, diagnostics),
         "ResourceRequirements" => return check_resources(value, diagnostics),
-        "Service" | "PersistentVolumeClaim" | "HorizontalPodAutoscaler" | "Ingress" if !has("spec") => {
+        "Service" | "PersistentVolumeClaim" | "HorizontalPodAutoscaler" | "Ingress" if !has_field("spec") => {
             "needs a `spec`"
         }
-        "Container" if !has("image") => "needs an `image`",
+        "Container" if !has_field("image") => "needs an `image`",
         "EnvVar" if count("value valueFrom") == 2 => "cannot have both `value` and `valueFrom`",
         "EnvVarSource" | "LifecycleHandler" if value.entries().count() != 1 => "needs exactly one field",
         "EnvFromSource" if count("configMapRef secretRef") != 1 => {
@@ -27,7 +27,7 @@ pub(super) fn check(type_name: &str, value: &Field<'_>, diagnostics: &mut Diagno
         "Probe" if count("exec httpGet tcpSocket grpc") != 1 => {
             "needs one of `exec`, `httpGet`, `tcpSocket` and `grpc`"
         }
-        "DeploymentStrategy" if value["type"] == "Recreate" && has("rollingUpdate") => {
+        "DeploymentStrategy" if value["type"] == "Recreate" && has_field("rollingUpdate") => {
             "cannot have `rollingUpdate` with the type Recreate"
         }
         "RollingUpdateDeployment" | "RollingUpdateDaemonSet"
@@ -44,10 +44,10 @@ pub(super) fn check(type_name: &str, value: &Field<'_>, diagnostics: &mut Diagno
         "PersistentVolumeClaimSpec" if count("accessModes resources.requests.storage") < 2 => {
             "needs `accessModes` and `resources.requests.storage`"
         }
-        "LabelSelectorRequirement" if value["operator"].text().ends_with("In") != has("values") => {
+        "LabelSelectorRequirement" if value["operator"].text().ends_with("In") != has_field("values") => {
             "needs `values` with the operators In and NotIn, and only with those"
         }
-        "Toleration" if !has("key") && value["operator"] != "Exists" => {
+        "Toleration" if !has_field("key") && value["operator"] != "Exists" => {
             "needs a `key`, or the operator Exists"
         }
         _ => return,
@@ -60,7 +60,7 @@ pub(super) fn check_workload(template: &Field<'_>, diagnostics: &mut Diagnostics
         return diagnostics.error(&template.at("spec.containers"), "at least one container is required");
     }
     let (kind, policy) = (template.object.kind(), template.at("spec.restartPolicy"));
-    let (wanted, labels) = (template.object.at("spec.selector"), template.at("metadata.labels"));
+    let (selector, labels) = (template.object.at("spec.selector"), template.at("metadata.labels"));
     let matches = if kind == "ReplicationController" { selector::contains_all } else { selector::matches };
     match kind {
         "Job" | "CronJob" if *policy == "Always" => {
@@ -68,8 +68,8 @@ pub(super) fn check_workload(template: &Field<'_>, diagnostics: &mut Diagnostics
         }
         "Pod" | "Job" | "CronJob" => {}
         _ if *policy != "Always" => diagnostics.error(&policy, format!("a {kind} supports only Always")),
-        _ if wanted.entries().next().is_none() || !matches(&wanted, &labels) => {
-            diagnostics.error(&wanted, format!("does not match {}", labels.path));
+        _ if selector.entries().next().is_none() || !matches(&selector, &labels) => {
+            diagnostics.error(&selector, format!("does not match {}", labels.path));
         }
         _ => {}
     }

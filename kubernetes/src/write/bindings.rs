@@ -22,32 +22,35 @@ impl Planner<'_> {
         local.retain(|it| !it.is_deleted() && !it.is_external() && !it.copies.is_empty());
         let local = BTreeSet::from_iter(local.into_iter().map(|it| it.name));
         for claim in &mut claims {
-            let own = qualify(claim.namespace(), &volume_name(claim.name()));
+            let local_name = qualify(claim.namespace(), &volume_name(claim.name()));
             let is_of_slot = objects.iter().any(|it| {
                 it.namespace() == claim.namespace() && claims::template_of(it, claim.name()).is_some()
             });
-            let held = volumes.iter().find(|it| is_bound(it, self.holder(it), claim));
+            let bound_volume = volumes.iter().find(|it| is_bound(it, self.holder(it), claim));
             // A PersistentVolume that appears later must not hide the data that a claim already has.
-            let is_local =
-                || is_of_slot || local.contains(&own) || !active_users(self.state, &own).is_empty();
+            let is_local = || {
+                is_of_slot || local.contains(&local_name) || !active_users(self.state, &local_name).is_empty()
+            };
             let is_explicit = !claim.at("spec.volumeName").text().is_empty();
-            let bound =
-                held.or_else(|| self.free_volume(claim, &volumes).filter(|_| is_explicit || !is_local()));
+            let bound = bound_volume
+                .or_else(|| self.free_volume(claim, &volumes).filter(|_| is_explicit || !is_local()));
             if let Some(old) = self.stored(&claim.key()).map(|it| stored::parse(it)) {
-                let former = volumes.iter().find(|it| is_bound(it, self.holder(it), &old));
+                let previous_volume = volumes.iter().find(|it| is_bound(it, self.holder(it), &old));
                 let is_redirected = is_explicit && old.at("spec.volumeName").text().is_empty() && is_local();
-                if former.map_or(is_redirected, |it| Some(it) != bound) {
+                if previous_volume.map_or(is_redirected, |it| Some(it) != bound) {
                     self.plan.diagnostics.error(
                         &claim.at("spec"),
                         "a bound claim cannot change its volume; create another claim",
                     );
                 }
             } else if self.submitted.contains(&claim.key()) && !is_of_slot {
-                let kept = held
-                    .map(|it| it.key().to_string())
-                    .or_else(|| (bound.is_none() && local.contains(&own)).then(|| format!("volume {own}")));
-                if let Some(kept) = kept {
-                    self.plan.diagnostics.warn(&claim.root(), format!("it gets the existing data of {kept}"));
+                let data_source = bound_volume.map(|it| it.key().to_string()).or_else(|| {
+                    (bound.is_none() && local.contains(&local_name)).then(|| format!("volume {local_name}"))
+                });
+                if let Some(data_source) = data_source {
+                    self.plan
+                        .diagnostics
+                        .warn(&claim.root(), format!("it gets the existing data of {data_source}"));
                 }
             }
             if let Some(volume) = bound {

@@ -115,11 +115,11 @@ impl Planner<'_> {
 
     fn delete_data(&mut self, claim: &ObjectKey) {
         let name = volume_of(claim);
-        let listed = list_volumes(self.state)
+        let entry = list_volumes(self.state)
             .into_iter()
             .find(|it| it.name == name && !it.is_external() && !it.is_deleted());
-        let Some(listed) = listed else { return };
-        if let Some(home) = listed.volume.and_then(|it| self.state.node(it.home?)) {
+        let Some(entry) = entry else { return };
+        if let Some(home) = entry.volume.and_then(|it| self.state.node(it.home?)) {
             self.warn(claim, format!("its data is erased in {RETENTION_HOURS} hours, or with its namespace; until then, `rswarm volume adopt {name} --node {}` recovers it", home.hostname));
         }
         self.delete_volume(name, Duration::from_secs(RETENTION_HOURS * 3600));
@@ -134,13 +134,13 @@ impl Planner<'_> {
             return self.check_data(key);
         }
         let claimed = BTreeSet::from_iter(claims_of(state, name).iter().map(volume_of));
-        for listed in list_volumes(state).into_iter().filter(|it| namespace_of(&it.name) == name) {
-            let needs_step = match listed.is_deleted() {
-                true => listed.volume.iter().flat_map(|it| &it.stale).any(|it| !it.discard),
-                false => claimed.contains(&listed.name) || listed.is_external(),
+        for entry in list_volumes(state).into_iter().filter(|it| namespace_of(&it.name) == name) {
+            let needs_step = match entry.is_deleted() {
+                true => entry.volume.iter().flat_map(|it| &it.stale).any(|it| !it.discard),
+                false => claimed.contains(&entry.name) || entry.is_external(),
             };
             if needs_step {
-                self.delete_volume(listed.name, Duration::ZERO);
+                self.delete_volume(entry.name, Duration::ZERO);
             }
         }
         Ok(())
@@ -166,14 +166,14 @@ impl Planner<'_> {
         let mut volumes = list_volumes(state);
         volumes.retain(|it| namespace_of(&it.name) == name && !it.is_external());
         let current = BTreeSet::from_iter(volumes.iter().filter(|it| !it.is_deleted()).map(|it| &it.name));
-        let mut kept = claims_of(state, name);
-        kept.retain(|claim| {
+        let mut claims_with_data = claims_of(state, name);
+        claims_with_data.retain(|claim| {
             current.contains(&volume_of(claim)) && self.stored(claim).is_none_or(|it| it.deleted_at.is_none())
         });
-        if !kept.is_empty() {
+        if !claims_with_data.is_empty() {
             return Err(Rejection::FailedPrecondition(format!(
                 "namespace {name} has claims with data: {}; to erase it, first run `kubectl delete pvc --all -n {name} --wait=false`",
-                list(kept.iter().map(|it| &it.name))
+                list(claims_with_data.iter().map(|it| &it.name))
             )));
         }
         volumes.retain(|it| !it.copies.is_empty());
@@ -240,6 +240,6 @@ fn volume_of(claim: &ObjectKey) -> String {
 }
 
 fn list<'a>(names: impl ExactSizeIterator<Item = &'a String>) -> String {
-    let more = (names.len() > NAMES_MAX).then(|| format!("and {} more", names.len() - NAMES_MAX));
-    Vec::from_iter(names.take(NAMES_MAX).cloned().chain(more)).join(", ")
+    let overflow_notice = (names.len() > NAMES_MAX).then(|| format!("and {} more", names.len() - NAMES_MAX));
+    Vec::from_iter(names.take(NAMES_MAX).cloned().chain(overflow_notice)).join(", ")
 }

@@ -61,9 +61,9 @@ impl Planner<'_> {
             let step = self.step(Request::ApplySet(set).with_abandon_data(self.write.abandons_data));
             steps.push(BatchStep { as_editor_of: is_restricted.then(|| namespace.into()), ..step });
         }
-        let wanted = BTreeSet::from_iter(contents.iter().map(|it| (it.kind, qualify(namespace, &it.name))));
+        let desired = BTreeSet::from_iter(contents.iter().map(|it| (it.kind, qualify(namespace, &it.name))));
         for content in self.state.contents().filter(|it| is_translated(it.declaration.as_ref(), namespace)) {
-            if !wanted.contains(&(content.kind, content.name.clone())) {
+            if !desired.contains(&(content.kind, content.name.clone())) {
                 // A content that a blocked workload still uses is removed by a later write.
                 let request = Request::RemoveContent { kind: content.kind, content: content.id.to_string() };
                 last.push(BatchStep { is_optional: true, ..self.step(request) });
@@ -73,10 +73,10 @@ impl Planner<'_> {
     }
 
     fn removed_workloads(&self, namespace: &str, workloads: &[Workload<'_>]) -> Vec<BatchStep> {
-        let wanted = BTreeSet::from_iter(workloads.iter().map(|it| &it.service.spec.name));
+        let desired = BTreeSet::from_iter(workloads.iter().map(|it| &it.service.spec.name));
         let is_gone = |name: &String, declaration: &Option<Declaration>| {
             is_translated(declaration.as_ref(), namespace)
-                && (!wanted.contains(name) || self.replaced.contains(name))
+                && (!desired.contains(name) || self.replaced.contains(name))
         };
         let services =
             self.state.services().filter(|it| it.run_of.is_none() && is_gone(&it.spec.name, &it.declaration));
@@ -113,9 +113,9 @@ impl Planner<'_> {
         let is_submitted = self.submitted.contains(&key);
         let baseline =
             self.write.baseline.as_deref().unwrap_or(state).manifest(&key.namespace, &key.kind, &key.name);
-        let held = self.blocked_spec(&key);
+        let blocked_spec = self.blocked_spec(&key);
         // The suffix makes the write that unblocks a workload deploy it.
-        let suffix = if held.is_some() { " blocked" } else { "" };
+        let suffix = if blocked_spec.is_some() { " blocked" } else { "" };
         let fingerprint = stored::hash(&format!("{service:?} {cron:?} {autoscale:?}{suffix}"));
         let exists = OwnedObjects::declared_spec(state, &name).is_some();
         // A Service's placeholder comes and goes without a change to the Service.
@@ -124,7 +124,8 @@ impl Planner<'_> {
         } else {
             fingerprint != manifest.fingerprint || template.is_null()
         };
-        let is_declared = (manifest.blocked.is_empty() || held.is_some()) && (is_submitted || is_affected);
+        let is_declared =
+            (manifest.blocked.is_empty() || blocked_spec.is_some()) && (is_submitted || is_affected);
         let (suspends, job) = (object.at("spec.suspend").is_true(), state.cron_job(&name));
         let is_changed = is_submitted || baseline.is_none_or(|it| it.json != manifest.json);
         if cron.is_some() && job.map_or(is_declared && suspends, |it| is_changed && it.suspended != suspends)
@@ -154,16 +155,17 @@ impl Planner<'_> {
             Arc::make_mut(&mut service.spec.task).networks.clear();
         } else if let Some(current) = current.filter(|it| !it.spec.mode.is_job()) {
             let requested = object.at("spec.replicas").integer::<u32>().filter(|_| is_submitted);
-            let kept = if autoscale.is_some() { current.spec.mode.clone() } else { current.effective_mode() };
-            service.spec.mode.resize(requested.or(kept.replicas()).unwrap_or(1));
-            let former = || stored::parse(baseline?).at("spec.replicas").integer();
+            let current_mode =
+                if autoscale.is_some() { current.spec.mode.clone() } else { current.effective_mode() };
+            service.spec.mode.resize(requested.or(current_mode.replicas()).unwrap_or(1));
+            let previous_replicas = || stored::parse(baseline?).at("spec.replicas").integer();
             if let Some(replicas) = requested.filter(|it| {
-                current.autoscale.is_some() && self.write.stack.is_empty() && Some(*it) != former()
+                current.autoscale.is_some() && self.write.stack.is_empty() && Some(*it) != previous_replicas()
             }) {
                 last.push(self.step(Request::ScaleService { service: name.clone(), replicas }));
             }
         }
-        if let Some(deployed) = held {
+        if let Some(deployed) = blocked_spec {
             keep_template(&mut service.spec, deployed);
         } else if pulls && is_submitted && (is_new_template || !self.write.stack.is_empty()) {
             self.plan.refreshed.insert(name.clone());

@@ -43,13 +43,13 @@ impl Planner<'_> {
             }
             self.request_deletion(key)?;
         }
-        let named = write.named_namespaces();
+        let named_namespaces = write.named_namespaces();
         let is_unwanted = |key: &ObjectKey, owner: &str| {
             write.empties(&key.namespace)
                 || write.prune
                     && !owner.is_empty()
                     && local_name(owner) == write.stack
-                    && named.contains(&key.namespace)
+                    && named_namespaces.contains(&key.namespace)
         };
         let unwanted = self
             .manifests
@@ -102,36 +102,36 @@ impl Planner<'_> {
             self.resolve_values(&mut object, old.as_ref());
         }
         let manager = write.field_manager.as_ref();
-        let shown = manager.and_then(|_| self.shown(&key));
+        let rendered = manager.and_then(|_| self.shown(&key));
         let ownership = manager.map(|it| {
-            Ownership::begin(it, self.live(old.as_ref().or(shown.as_ref())), &mut object, self.now)
+            Ownership::begin(it, self.live(old.as_ref().or(rendered.as_ref())), &mut object, self.now)
         });
-        release_node_ports(&mut object, shown.as_ref());
+        release_node_ports(&mut object, rendered.as_ref());
         if key.kind == "Secret" {
             secrets::redact_last_applied(&mut object);
         }
         // A stack replaces a changed Job or Pod, which the API treats as immutable.
         let is_replaceable = !write.stack.is_empty() && ["Job", "Pod"].contains(&key.kind.as_str());
-        let mut found = Diagnostics::default();
-        prepare(&mut object, old.as_ref().filter(|_| !is_replaceable), write.validation, &mut found);
+        let mut diagnostics = Diagnostics::default();
+        prepare(&mut object, old.as_ref().filter(|_| !is_replaceable), write.validation, &mut diagnostics);
         let owner = (!write.stack.is_empty() && !key.namespace.is_empty())
             .then(|| qualify(&key.namespace, &write.stack));
-        self.check_submission(&object, owner.as_ref(), &mut found);
+        self.check_submission(&object, owner.as_ref(), &mut diagnostics);
         self.keep_server_fields(&mut object, old.as_ref());
-        if let Some(ownership) = ownership.filter(|_| !found.has_errors())
-            && let Err(conflicts) = ownership.finish(&mut object, shown.as_ref())
+        if let Some(ownership) = ownership.filter(|_| !diagnostics.has_errors())
+            && let Err(conflicts) = ownership.finish(&mut object, rendered.as_ref())
         {
-            found.error(&object.root(), "the apply would change fields of other managers");
+            diagnostics.error(&object.root(), "the apply would change fields of other managers");
             self.plan.conflicts.extend(conflicts);
         }
-        if !found.has_errors() {
-            self.allocate_node_ports(&mut object, old.as_ref(), &mut found);
+        if !diagnostics.has_errors() {
+            self.allocate_node_ports(&mut object, old.as_ref(), &mut diagnostics);
         }
         let mut bare = object.clone();
         let (values, json) = (stored::take_values(&mut bare), bare.0.to_string());
-        check_size(&object, &json, &values, &mut found);
-        let is_valid = !found.has_errors();
-        self.plan.diagnostics.0.append(&mut found.0);
+        check_size(&object, &json, &values, &mut diagnostics);
+        let is_valid = !diagnostics.has_errors();
+        self.plan.diagnostics.0.append(&mut diagnostics.0);
         if !is_valid {
             return Ok(None);
         }
@@ -151,17 +151,17 @@ impl Planner<'_> {
         (manifest.json, manifest.masked_json) = (json, stored::masked_json(&bare.0));
         manifest.deleted_at = None;
         manifest.grants_roles = !granted_roles(&object).is_empty();
-        let former = std::mem::take(&mut manifest.values);
+        let previous_values = std::mem::take(&mut manifest.values);
         for (name, bytes) in values {
-            let same = former
+            let unchanged = previous_values
                 .get(&name)
                 .filter(|id| self.state.payload(**id).is_some_and(|it| *it.bytes.0 == *bytes));
-            let id = same.map_or_else(|| self.payload(&bytes), |id| Ok(*id))?;
+            let id = unchanged.map_or_else(|| self.payload(&bytes), |id| Ok(*id))?;
             manifest.values.insert(name, id);
         }
         // A patch stores the derived fields that its client has read, which is no change to that client.
         if old.is_none_or(|old| {
-            old.0["spec"] != object.0["spec"] && shown.is_none_or(|it| it.0["spec"] != object.0["spec"])
+            old.0["spec"] != object.0["spec"] && rendered.is_none_or(|it| it.0["spec"] != object.0["spec"])
         }) {
             manifest.generation += 1;
             self.replaced.extend(
@@ -176,33 +176,36 @@ impl Planner<'_> {
             secrets::refer_to_payloads(&mut saved, &manifest);
         }
         self.plan.saved_objects.push(saved);
-        let done =
+        let outcome =
             before.map_or(Done::Created, |it| if **it == manifest { Done::Unchanged } else { Done::Updated });
-        self.plan.outcomes.push((key.clone(), Some(done)));
+        self.plan.outcomes.push((key.clone(), Some(outcome)));
         self.manifests.insert(key, Arc::new(manifest));
         Ok(Some(object))
     }
 
-    fn check_submission(&mut self, object: &Object, owner: Option<&String>, found: &mut Diagnostics) {
+    fn check_submission(&mut self, object: &Object, owner: Option<&String>, diagnostics: &mut Diagnostics) {
         let (key, root) = (object.key(), object.root());
         let before = self.stored(&key);
-        if let Some(other) = before.map(|it| &it.owner).filter(|it| owner.is_some_and(|own| own != *it)) {
+        if let Some(other) =
+            before.map(|it| &it.owner).filter(|it| owner.is_some_and(|new_owner| new_owner != *it))
+        {
             let other = if other.is_empty() { "the Kubernetes API".into() } else { format!("stack {other}") };
-            found.error(&root, format!("it belongs to {other}; change it there, or delete it first"));
+            diagnostics.error(&root, format!("it belongs to {other}; change it there, or delete it first"));
         }
         // The deletion of a namespace relies on that of its claims.
         if (before.is_none() || key.kind == CLAIM)
             && self.state.manifest("", "Namespace", &key.namespace).is_some_and(|it| it.deleted_at.is_some())
         {
-            found.error(&root, "its namespace is being deleted; wait until it is gone");
+            diagnostics.error(&root, "its namespace is being deleted; wait until it is gone");
         } else if before.is_some_and(|it| it.deleted_at.is_some()) {
-            found.warn(&root, "its deletion is canceled");
+            diagnostics.warn(&root, "its deletion is canceled");
         }
         if secrets::has_placeholder(object) {
-            found.error(&root, "it contains the placeholder of a write-only Secret; supply the real value");
+            diagnostics
+                .error(&root, "it contains the placeholder of a write-only Secret; supply the real value");
         }
         if !self.submitted.insert(key) {
-            found.error(&root, "it is declared twice");
+            diagnostics.error(&root, "it is declared twice");
         }
     }
 
@@ -276,12 +279,12 @@ impl Planner<'_> {
     }
 }
 
-fn check_size(object: &Object, json: &str, values: &[(String, Vec<u8>)], found: &mut Diagnostics) {
+fn check_size(object: &Object, json: &str, values: &[(String, Vec<u8>)], diagnostics: &mut Diagnostics) {
     if json.len() > OBJECT_BYTES_MAX
         || values.len() > KEYS_MAX
         || values.iter().map(|it| it.1.len()).sum::<usize>() > VALUES_BYTES_MAX
     {
         let message = format!("it is too large (maximum 512 KiB, plus {KEYS_MAX} values with 1 MiB in all)");
-        found.error(&object.root(), message);
+        diagnostics.error(&object.root(), message);
     }
 }

@@ -130,24 +130,24 @@ impl Write {
 
     /// The namespaces whose translation the write may change.
     pub fn namespaces(&self, state: &State, caller: &Caller) -> BTreeSet<String> {
-        let mut all = self.named_namespaces();
+        let mut namespaces = self.named_namespaces();
         let is_shared =
             self.keys().any(|it| ["PersistentVolume", "PriorityClass"].contains(&it.kind.as_str()));
         let selects_others =
             |it: &Manifest| it.kind == "NetworkPolicy" && it.json.contains("\"namespaceSelector\"");
         let affected =
             state.manifests().filter(|it| (is_shared || selects_others(it)) && !it.namespace.is_empty());
-        all.extend(
+        namespaces.extend(
             affected
                 .filter(|it| caller.can(Action::WriteStack, &it.namespace))
                 .map(|it| it.namespace.clone()),
         );
-        all
+        namespaces
     }
 
     fn named_namespaces(&self) -> BTreeSet<String> {
-        let named = self.keys().map(|it| if it.kind == "Namespace" { it.name } else { it.namespace });
-        named
+        let names = self.keys().map(|it| if it.kind == "Namespace" { it.name } else { it.namespace });
+        names
             .chain(self.covers_own_namespace().then(|| self.namespace.clone()))
             .filter(|it| !it.is_empty())
             .collect()

@@ -31,15 +31,16 @@ impl Planner<'_> {
                 }
                 continue;
             }
-            let (context, mut found) = (Context::new(name, self.state, objects), Diagnostics::default());
-            let settings = Settings::new(&context, &mut found);
-            let mut translation = translate(&context, &mut found);
+            let (context, mut diagnostics) =
+                (Context::new(name, self.state, objects), Diagnostics::default());
+            let settings = Settings::new(&context, &mut diagnostics);
+            let mut translation = translate(&context, &mut diagnostics);
             if self.write.baseline.is_some() {
                 translation.network =
                     translate(&Context::new(name, baseline, objects), &mut Diagnostics::default()).network;
             }
-            self.check_pod_security(&context, &mut found);
-            self.record_diagnostics(name, found);
+            self.check_pod_security(&context, &mut diagnostics);
+            self.record_diagnostics(name, diagnostics);
             if self.plan.diagnostics.has_errors() {
                 continue;
             }
@@ -51,18 +52,18 @@ impl Planner<'_> {
             }
             let steps = self.settings_steps(&prepared, baseline, name, &settings);
             self.prepare(&mut prepared, steps)?;
-            let (mut restricted, mut others): (Vec<_>, Vec<_>) = translation
+            let (mut restricted, mut unrestricted): (Vec<_>, Vec<_>) = translation
                 .workloads
                 .into_iter()
                 .partition(|it| self.manifests[&it.object.key()].is_restricted);
             for (workloads, is_admin) in
-                [(&mut others, self.caller.is_cluster_admin()), (&mut restricted, false)]
+                [(&mut unrestricted, self.caller.is_cluster_admin()), (&mut restricted, false)]
             {
                 let requests = translation.network.connect(&prepared, is_admin, &self.replaced, workloads);
                 self.prepare(&mut prepared, requests.into_iter().map(BatchStep::from).collect())?;
             }
-            others.append(&mut restricted);
-            deployments.extend(self.deploy(name, others, &translation.contents)?);
+            unrestricted.append(&mut restricted);
+            deployments.extend(self.deploy(name, unrestricted, &translation.contents)?);
         }
         let steps = self.manifest_steps();
         self.plan.steps.extend(steps.into_iter().chain(deployments));
@@ -76,9 +77,9 @@ impl Planner<'_> {
     }
 
     /// Stores the diagnostics with their manifests, and reports those of submitted objects and new ones.
-    fn record_diagnostics(&mut self, namespace: &str, found: Diagnostics) {
+    fn record_diagnostics(&mut self, namespace: &str, diagnostics: Diagnostics) {
         let mut notes: BTreeMap<ObjectKey, (Option<String>, Vec<String>)> = BTreeMap::new();
-        for mut diagnostic in found.0 {
+        for mut diagnostic in diagnostics.0 {
             let Some(manifest) = self.manifests.get(&diagnostic.object) else { continue };
             let text =
                 escape(format!("{}: {}", diagnostic.path, diagnostic.message).trim_start_matches(": "));
@@ -117,11 +118,11 @@ impl Planner<'_> {
         name: &str,
         new: &Settings,
     ) -> Vec<BatchStep> {
-        let former = baseline
+        let previous = baseline
             .manifests_in(name)
             .filter(|it| ["ResourceQuota", "LimitRange", "RoleBinding"].contains(&it.kind.as_str()));
-        let former = Vec::from_iter(former.map(|it| stored::parse(it)));
-        let old = Settings::new(&Context::new(name, baseline, &former), &mut Diagnostics::default());
+        let previous = Vec::from_iter(previous.map(|it| stored::parse(it)));
+        let old = Settings::new(&Context::new(name, baseline, &previous), &mut Diagnostics::default());
         let current = prepared.namespace_or_default(name);
         let mut namespace = Box::new(Namespace::clone(&current));
         new.update(&old, &mut namespace);

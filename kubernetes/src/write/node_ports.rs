@@ -16,28 +16,31 @@ impl Planner<'_> {
         &self,
         object: &mut Object,
         old: Option<&Object>,
-        found: &mut Diagnostics,
+        diagnostics: &mut Diagnostics,
     ) {
         if object.kind() != "Service" || object.0["spec"]["type"] != "NodePort" {
             return;
         }
-        let mut own = BTreeSet::from_iter(node_ports(object));
+        let mut own_ports = BTreeSet::from_iter(node_ports(object));
         // Namespaces are written concurrently, and would all choose the lowest free port.
         let hash = stored::hash(&format!("{}/{}", object.namespace(), object.name()));
         let offset = usize::from_str_radix(&hash[..4], 16).unwrap_or_default();
-        let former = old.map_or(&[][..], |it| it.0["spec"]["ports"].items());
+        let old_ports = old.map_or(&[][..], |it| it.0["spec"]["ports"].items());
         for port in items_mut(object_mut(&mut object.0, "spec"), "ports") {
             let Some(protocol) = protocol(port).filter(|_| node_port(port).is_none()) else { continue };
-            let same =
-                ["name", "port"].into_iter().find_map(|key| former.iter().find(|it| it[key] == port[key]));
-            let kept = same.and_then(node_port).map(|it| it.0).filter(|it| !own.contains(&(*it, protocol)));
-            let Some(number) = kept
-                .or_else(|| free_port(self.state, protocol, &(&own | &self.declared_node_ports()), offset))
-            else {
-                return found
+            let old_port =
+                ["name", "port"].into_iter().find_map(|key| old_ports.iter().find(|it| it[key] == port[key]));
+            let reused = old_port
+                .and_then(node_port)
+                .map(|it| it.0)
+                .filter(|it| !own_ports.contains(&(*it, protocol)));
+            let Some(number) = reused.or_else(|| {
+                free_port(self.state, protocol, &(&own_ports | &self.declared_node_ports()), offset)
+            }) else {
+                return diagnostics
                     .error(&object.at("spec.ports"), "all node ports from 30000 to 32767 are in use");
             };
-            own.insert((number, protocol));
+            own_ports.insert((number, protocol));
             port["nodePort"] = number.into();
         }
     }
@@ -52,14 +55,14 @@ impl Planner<'_> {
 }
 
 /// Drops the node ports of a Service that becomes a ClusterIP, unless the client has changed them.
-pub(super) fn release_node_ports(object: &mut Object, shown: Option<&Object>) {
+pub(super) fn release_node_ports(object: &mut Object, rendered: Option<&Object>) {
     if object.kind() != "Service" || !["", "ClusterIP"].contains(&object.at("spec.type").text()) {
         return;
     }
-    let former = shown.iter().flat_map(|it| it.0["spec"]["ports"].items());
-    let former = BTreeSet::from_iter(former.filter_map(|it| it["nodePort"].as_u64()));
+    let old_ports = rendered.iter().flat_map(|it| it.0["spec"]["ports"].items());
+    let old_ports = BTreeSet::from_iter(old_ports.filter_map(|it| it["nodePort"].as_u64()));
     for port in object.0.get_mut("spec").into_iter().flat_map(|it| items_mut(it, "ports")) {
-        if port["nodePort"].as_u64().is_some_and(|it| former.contains(&it)) {
+        if port["nodePort"].as_u64().is_some_and(|it| old_ports.contains(&it)) {
             remove(port, "nodePort");
         }
     }

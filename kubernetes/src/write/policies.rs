@@ -13,14 +13,14 @@ use rswarm_control::admission::Rejection;
 use rswarm_control::model::Manifest;
 
 impl Planner<'_> {
-    pub(super) fn check_pod_security(&self, context: &Context<'_>, found: &mut Diagnostics) {
+    pub(super) fn check_pod_security(&self, context: &Context<'_>, diagnostics: &mut Diagnostics) {
         let Some(namespace) = context.get("Namespace", context.namespace) else { return };
         let [enforced, warned] = ["enforce", "warn"].map(|mode| Standard::of(namespace, mode));
         for template in context.all().filter_map(Object::pod_template) {
             let mut report = |standard: Standard, severity: Severity, verb: &str| {
                 let violations = standard.violations(&template);
                 for (field, rule) in &violations {
-                    found.add(
+                    diagnostics.add(
                         severity,
                         template.object.key(),
                         &field.path,
@@ -51,12 +51,12 @@ impl Planner<'_> {
         for quota in quotas {
             for (key, limit) in quota.at("spec.hard").map() {
                 let Some(measure) = Measure::of(key) else { continue };
-                let (used, wanted) = (before.usage(measure), after.usage(measure));
-                if wanted > used && units(&limit).is_some_and(|limit| wanted > limit) {
+                let (used, requested) = (before.usage(measure), after.usage(measure));
+                if requested > used && units(&limit).is_some_and(|limit| requested > limit) {
                     return Err(Rejection::FailedPrecondition(format!(
                         "exceeded quota: {}, requested: {key}={}, used: {key}={}, limited: {key}={}",
                         quota.name(),
-                        measure.format(wanted - used),
+                        measure.format(requested - used),
                         measure.format(used),
                         limit.text()
                     )));
@@ -71,18 +71,18 @@ impl Planner<'_> {
     fn violation_severity(&self, workload: &Object) -> Severity {
         let key = workload.key();
         let hash = |it: &Manifest| it.revisions.last().map(|it| it.hash.clone());
-        let (old, wanted) = (self.stored(&key), self.manifests.get(&key).and_then(|it| hash(it)));
+        let (old, new_hash) = (self.stored(&key), self.manifests.get(&key).and_then(|it| hash(it)));
         let deployed = self.deployed_spec(&key);
         let adds_replicas = || {
             let count = workload.at("spec.replicas").integer::<u32>();
-            let former = old.and_then(|it| stored::parse(it).at("spec.replicas").integer::<u32>());
+            let old_replicas = old.and_then(|it| stored::parse(it).at("spec.replicas").integer::<u32>());
             let current = deployed.and_then(|it| it.mode.replicas());
-            count > current.or(former).or(Some(1))
+            count > current.or(old_replicas).or(Some(1))
         };
         let running = deployed.and_then(|it| it.task.containers.first()?.labels.get(TEMPLATE_HASH_LABEL));
-        if self.submitted.contains(&key) && (old.and_then(|it| hash(it)) != wanted || adds_replicas()) {
+        if self.submitted.contains(&key) && (old.and_then(|it| hash(it)) != new_hash || adds_replicas()) {
             Severity::Error
-        } else if running == wanted.as_ref() {
+        } else if running == new_hash.as_ref() {
             Severity::Warning
         } else {
             Severity::Missing

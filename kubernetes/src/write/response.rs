@@ -14,9 +14,9 @@ use rswarm_control::state::State;
 pub fn written_object(before: &State, after: &State, key: &ObjectKey) -> Option<Object> {
     let manifest = after.manifest(&key.namespace, &key.kind, &key.name)?;
     if key.kind != "Secret" {
-        let shown =
+        let rendered =
             Resource::for_kind(&key.kind).and_then(|it| status::get(after, it, &key.namespace, &key.name));
-        let mut object = shown.unwrap_or_else(|| stored_object(after, manifest));
+        let mut object = rendered.unwrap_or_else(|| stored_object(after, manifest));
         remove(&mut object.0, "status");
         return Some(object);
     }

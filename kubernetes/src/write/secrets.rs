@@ -32,8 +32,8 @@ pub(super) fn redact_last_applied(secret: &mut Object) {
     remove(annotations, LAST_APPLIED);
     if let Ok(Value::Object(mut fields)) = copy {
         // A misspelled field may hold values too.
-        let known = ["apiVersion", "kind", "metadata", "type", "immutable", "data", "stringData"];
-        fields.retain(|name, _| known.contains(&name.as_str()));
+        let known_fields = ["apiVersion", "kind", "metadata", "type", "immutable", "data", "stringData"];
+        fields.retain(|name, _| known_fields.contains(&name.as_str()));
         let mut copy = Value::Object(fields);
         redact(&mut copy, &key);
         annotations[LAST_APPLIED] = format!("{copy}\n").into();
@@ -58,8 +58,8 @@ impl Planner<'_> {
     pub(super) fn resolve_values(&mut self, secret: &mut Object, old: Option<&Object>) {
         let object = secret.key();
         for (key, value) in old.iter().flat_map(|it| it.0["data"].entries()) {
-            let plain = secret.0["stringData"].get(key);
-            if plain
+            let plaintext = secret.0["stringData"].get(key);
+            if plaintext
                 .or(secret.0["data"].get(key))
                 .is_some_and(|it| self.write.keeps_secrets || *it == placeholder(&object, key))
             {
@@ -72,9 +72,9 @@ impl Planner<'_> {
             let id = value.text().strip_prefix(UPLOADED).filter(|_| self.write.is_saved);
             let payload = id.and_then(|it| it.parse::<PayloadId>().ok()).and_then(|id| state.payload(id));
             // IDs can be guessed, so a reference must be to the key's own value or to the caller's upload.
-            let own = self.stored(&object).and_then(|it| it.values.get(key));
+            let stored_id = self.stored(&object).and_then(|it| it.values.get(key));
             if let Some(payload) =
-                payload.filter(|it| own == Some(&it.id) || self.payload(&it.bytes.0) == Ok(it.id))
+                payload.filter(|it| stored_id == Some(&it.id) || self.payload(&it.bytes.0) == Ok(it.id))
             {
                 *value = BASE64_STANDARD.encode(&payload.bytes.0).into();
             }

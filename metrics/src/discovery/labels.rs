@@ -28,9 +28,9 @@ impl Labels {
 
     /// Adds the labels that users have given to an object of this kind.
     fn with_all(self, kind: &str, labels: &model::Labels) -> Self {
-        labels.iter().fold(self, |all, (key, value)| {
+        labels.iter().fold(self, |result, (key, value)| {
             let key = key.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-            all.with(&format!("{kind}_label_{key}"), value)
+            result.with(&format!("{kind}_label_{key}"), value)
         })
     }
 

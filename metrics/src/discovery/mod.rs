@@ -62,8 +62,8 @@ pub async fn nodes(
 }
 
 async fn with_timeout<T>(query: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let late = || Error::new(tonic::Code::Unavailable, "timed out waiting for the managers");
-    timeout(QUERY_TIMEOUT, query).await.map_err(|_| late())?
+    let timed_out = || Error::new(tonic::Code::Unavailable, "timed out waiting for the managers");
+    timeout(QUERY_TIMEOUT, query).await.map_err(|_| timed_out())?
 }
 
 impl ScrapeTargets {
@@ -104,8 +104,8 @@ impl ScrapeTargets {
 impl Nodes {
     async fn fetch(metrics: &Metrics) -> Result<Self, Error> {
         let mut client = metrics.client().await?;
-        let mut rest = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
-        Ok(Self { all: decode_all(std::mem::take(&mut rest.nodes))?, managers: rest })
+        let mut response = client.control.list_nodes(pb::ListNodesRequest {}).await?.into_inner();
+        Ok(Self { all: decode_all(std::mem::take(&mut response.nodes))?, managers: response })
     }
 
     fn target_group(&self, node: &Node, port: u16) -> Option<Value> {

@@ -28,16 +28,16 @@ impl OtlpEndpoint {
             matches!(uri.scheme_str(), Some("http" | "https")),
             "`{url}` does not begin with http:// or https://"
         );
-        let mut known = HeaderMap::new();
+        let mut header_map = HeaderMap::new();
         for (name, value) in headers {
             let header: HeaderName =
                 name.parse().with_context(|| format!("`{name}` is not a valid header name"))?;
             let mut value: HeaderValue =
                 value.parse().with_context(|| format!("the value of the header {name} is malformed"))?;
             value.set_sensitive(true);
-            known.insert(header, value);
+            header_map.insert(header, value);
         }
-        Ok(Self { https: HttpsClient::new()?, url: uri, headers: known })
+        Ok(Self { https: HttpsClient::new()?, url: uri, headers: header_map })
     }
 
     /// Sends a message. `kind` is `metrics`, `logs` or `traces`. An error means that it should be sent again. Returns a

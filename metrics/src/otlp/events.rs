@@ -15,24 +15,24 @@ pub(super) fn logs(cluster: Resource, events: &[pb::Event]) -> Logs {
 
 fn record(event: &pb::Event) -> LogRecord {
     let (kind, action) = (event.r#type.as_str(), event.action.as_str());
-    let own = event.attributes.iter().map(|one| Attribute {
-        key: format!("rswarm.{}", one.name),
-        value: Some(Text { text: one.value.clone() }),
+    let event_attributes = event.attributes.iter().map(|attribute| Attribute {
+        key: format!("rswarm.{}", attribute.name),
+        value: Some(Text { text: attribute.value.clone() }),
     });
-    let known = attributes([
+    let common_attributes = attributes([
         ("event.name", &format!("rswarm.{kind}.{action}")),
         ("rswarm.log.index", &event.index.to_string()),
         (&format!("rswarm.{kind}.id"), &event.id),
         ("rswarm.service.id", &event.service),
         ("host.id", &event.node),
     ]);
-    let failed = |one: &pb::event::Attribute| one.name == "exitCode" && one.value != "0";
+    let failed = |attribute: &pb::event::Attribute| attribute.name == "exitCode" && attribute.value != "0";
     let at_ns = event.at_ms.saturating_mul(1_000_000);
     LogRecord {
         at_ns,
         severity: if event.attributes.iter().any(failed) { SEVERITY_ERROR } else { SEVERITY_INFO },
         body: Some(Text { text: format!("{kind} {action} {}", event.name) }),
-        attributes: known.into_iter().chain(own).collect(),
+        attributes: common_attributes.into_iter().chain(event_attributes).collect(),
         observed_at_ns: at_ns,
     }
 }

@@ -40,12 +40,12 @@ fn nanos_to_seconds(ns: u64) -> f64 {
 }
 
 /// The metrics of this node, its containers and, on the leader, the cluster.
-pub(super) fn metrics(facts: &MetricsSnapshot) -> Metrics {
+pub(super) fn metrics(snapshot: &MetricsSnapshot) -> Metrics {
     let mut metrics = Metrics::default();
-    let (containers, at_ns) = (&facts.containers, facts.now_ms.saturating_mul(1_000_000));
+    let (containers, at_ns) = (&snapshot.containers, snapshot.now_ms.saturating_mul(1_000_000));
     let host = [("host.id", containers.node.as_str()), ("host.name", containers.hostname.as_str())];
-    let boot_ns = facts.machine.boot_seconds.saturating_mul(1_000_000_000);
-    let mut machine = usage_metrics("system", &facts.machine.usage(), boot_ns, at_ns);
+    let boot_ns = snapshot.machine.boot_seconds.saturating_mul(1_000_000_000);
+    let mut machine = usage_metrics("system", &snapshot.machine.usage(), boot_ns, at_ns);
     // Drop this metric: the machine's usage record does not include network traffic.
     machine.retain(|metric| metric.name != "system.network.io");
     metrics.add(Resource { attributes: attributes(host) }, machine);
@@ -65,8 +65,8 @@ pub(super) fn metrics(facts: &MetricsSnapshot) -> Metrics {
         let resource = Resource { attributes: [of_container, attributes(host)].concat() };
         metrics.add(resource, usage_metrics("container", usage, container.state.started_at_ns, at_ns));
     }
-    if let Some(cluster) = &facts.cluster {
-        metrics.add(cluster_resource(&facts.status), cluster_metrics(cluster, at_ns));
+    if let Some(cluster) = &snapshot.cluster {
+        metrics.add(cluster_resource(&snapshot.status), cluster_metrics(cluster, at_ns));
     }
     metrics
 }
@@ -78,19 +78,19 @@ pub(super) fn cluster_resource(status: &pb::StatusResponse) -> Resource {
     }
 }
 
-fn usage_metrics(of: &str, usage: &pb::TaskUsage, start_ns: u64, at_ns: u64) -> Vec<Metric> {
+fn usage_metrics(prefix: &str, usage: &pb::TaskUsage, start_ns: u64, at_ns: u64) -> Vec<Metric> {
     let counts = COUNTERS.iter().map(|(name, unit, key, values)| {
-        let point = |(word, value): &(&str, fn(&pb::TaskUsage) -> f64)| Point {
+        let point = |(label, value): &(&str, fn(&pb::TaskUsage) -> f64)| Point {
             start_ns,
             at_ns,
             value: Some(value(usage)),
-            attributes: attributes([(key, word)]),
+            attributes: attributes([(key, label)]),
         };
         let sum = Sum { points: values.iter().map(point).collect(), temporality: 2, is_monotonic: true };
-        Metric { name: format!("{of}.{name}"), unit: (*unit).to_owned(), gauge: None, sum: Some(sum) }
+        Metric { name: format!("{prefix}.{name}"), unit: (*unit).to_owned(), gauge: None, sum: Some(sum) }
     });
     let memory = [(Vec::new(), usage.memory_bytes as f64)];
-    counts.chain([gauge(&format!("{of}.memory.usage"), "By", at_ns, memory)]).collect()
+    counts.chain([gauge(&format!("{prefix}.memory.usage"), "By", at_ns, memory)]).collect()
 }
 
 fn gauge(

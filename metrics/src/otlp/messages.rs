@@ -194,8 +194,9 @@ pub(super) struct ErrorResponse {
 }
 
 /// Builds attributes from key-value pairs, omitting empty values.
-pub(super) fn attributes<const N: usize>(all: [(&str, &str); N]) -> Vec<Attribute> {
-    let all = all.into_iter().filter(|(_, value)| !value.is_empty());
-    all.map(|(key, value)| Attribute { key: key.to_owned(), value: Some(Text { text: value.to_owned() }) })
+pub(super) fn attributes<const N: usize>(pairs: [(&str, &str); N]) -> Vec<Attribute> {
+    let pairs = pairs.into_iter().filter(|(_, value)| !value.is_empty());
+    pairs
+        .map(|(key, value)| Attribute { key: key.to_owned(), value: Some(Text { text: value.to_owned() }) })
         .collect()
 }

@@ -98,24 +98,25 @@ struct Exporter {
 impl Exporter {
     /// Sends the metrics, and on the leader also the new audit records, events and rollouts.
     async fn export_once(&mut self) -> Vec<Outcome> {
-        let facts = match MetricsSnapshot::collect(&self.metrics).await {
-            Ok(facts) => facts,
+        let snapshot = match MetricsSnapshot::collect(&self.metrics).await {
+            Ok(snapshot) => snapshot,
             Err(error) => return vec![Err(error.into())],
         };
         let mut outcomes =
-            vec![self.endpoint.send("metrics", measured::metrics(&facts).encode_to_vec()).await];
+            vec![self.endpoint.send("metrics", measured::metrics(&snapshot).encode_to_vec()).await];
         let mut loss = None;
-        let audit = self.audit.export(&self.metrics, &self.endpoint, &facts.status, &mut loss).await;
+        let audit = self.audit.export(&self.metrics, &self.endpoint, &snapshot.status, &mut loss).await;
         outcomes.extend([audit.map(|()| None), Ok(loss)]);
-        if !is_leader(&facts.status) {
+        if !is_leader(&snapshot.status) {
             // The previous leader may have sent nothing since its last round. If this node becomes the leader, some
             // events are sent twice, but none are lost.
-            let since_ms = facts.now_ms.saturating_sub(EXPORT_INTERVAL.as_millis() as u64 + SETTLE_DELAY_MS);
+            let since_ms =
+                snapshot.now_ms.saturating_sub(EXPORT_INTERVAL.as_millis() as u64 + SETTLE_DELAY_MS);
             (self.events_since_ms, self.rollouts_since_ms) = (since_ms, since_ms);
-        } else if let Some(cluster) = &facts.cluster {
-            let until_ms = facts.now_ms.saturating_sub(SETTLE_DELAY_MS);
-            outcomes.push(self.export_events(&facts.status, until_ms).await);
-            outcomes.push(self.export_rollouts(&facts.status, &cluster.services.services, until_ms).await);
+        } else if let Some(cluster) = &snapshot.cluster {
+            let until_ms = snapshot.now_ms.saturating_sub(SETTLE_DELAY_MS);
+            outcomes.push(self.export_events(&snapshot.status, until_ms).await);
+            outcomes.push(self.export_rollouts(&snapshot.status, &cluster.services.services, until_ms).await);
         }
         outcomes
     }
@@ -138,10 +139,10 @@ impl Exporter {
         until_ms: u64,
     ) -> Outcome {
         let (until_ms, mut loss) = (until_ms.max(self.rollouts_since_ms), None);
-        let ended = rollouts::finished_rollouts(services, &(self.rollouts_since_ms..until_ms));
-        if !ended.is_empty() {
-            let tasks = fetch_tasks(&self.metrics, &ended).await?;
-            let traces = rollouts::traces(measured::cluster_resource(status), &ended, &tasks);
+        let finished = rollouts::finished_rollouts(services, &(self.rollouts_since_ms..until_ms));
+        if !finished.is_empty() {
+            let tasks = fetch_tasks(&self.metrics, &finished).await?;
+            let traces = rollouts::traces(measured::cluster_resource(status), &finished, &tasks);
             loss = self.endpoint.send("traces", traces.encode_to_vec()).await?;
         }
         self.rollouts_since_ms = until_ms;

@@ -137,8 +137,8 @@ fn rendezvous_weight(bucket: u32, backend: Ipv4Addr) -> u64 {
 
 fn rotate_list<B>(mut list: Vec<B>, rotation: usize) -> Vec<B> {
     if !list.is_empty() {
-        let by = rotation % list.len();
-        list.rotate_left(by);
+        let offset = rotation % list.len();
+        list.rotate_left(offset);
     }
     list
 }

@@ -47,9 +47,9 @@ impl DrainingTasks {
         now: Instant,
     ) {
         self.updated_at = Some(now);
-        let together =
+        let batch_deadline =
             self.removed.values().map(|(_, until)| *until).find(|until| *until >= now + LINGER_PERIOD);
-        let until = together.unwrap_or(now + LINGER_PERIOD + BATCH_WINDOW);
+        let until = batch_deadline.unwrap_or(now + LINGER_PERIOD + BATCH_WINDOW);
         for (address, before) in &self.tasks {
             let after = tasks.get(address);
             let left = before.iter().filter(|(task, _)| !after.is_some_and(|after| after.contains_key(task)));
@@ -58,8 +58,8 @@ impl DrainingTasks {
             }
         }
         self.removed.retain(|(address, task), (node, until)| {
-            let there = tasks.get(address);
-            let back = there.is_none_or(|tasks| tasks.contains_key(task));
+            let backends = tasks.get(address);
+            let back = backends.is_none_or(|tasks| tasks.contains_key(task));
             let is_suspect = node.as_ref().is_some_and(|node| suspects.contains(node));
             *until > now && !back && !is_suspect
         });
@@ -94,10 +94,10 @@ impl DrainingTasks {
 
     /// The tasks that have just left this virtual IP.
     pub fn removed_backends(&self, network: NetworkId, vip: Ipv4Addr) -> impl Iterator<Item = Ipv4Addr> {
-        let of = move |((address, task), _): (&(VipAddress, Ipv4Addr), _)| {
+        let backend_of_vip = move |((address, task), _): (&(VipAddress, Ipv4Addr), _)| {
             (*address == (network, vip)).then_some(*task)
         };
-        self.removed.iter().filter_map(of)
+        self.removed.iter().filter_map(backend_of_vip)
     }
 
     /// The leaving or removed tasks of this virtual IP that have no packets in flight. Their unanswered connection
@@ -105,7 +105,7 @@ impl DrainingTasks {
     /// client would wait a second before retrying.
     pub fn closed_backends(&self, network: NetworkId, vip: Ipv4Addr) -> impl Iterator<Item = Ipv4Addr> {
         let closed = move |((address, task), arrived): (&(VipAddress, Ipv4Addr), &Instant)| {
-            let is_due = self.updated_at.is_some_and(|seen| *arrived <= seen);
+            let is_due = self.updated_at.is_some_and(|updated_at| *arrived <= updated_at);
             (*address == (network, vip) && is_due).then_some(*task)
         };
         self.leaving.iter().filter_map(closed)
@@ -113,8 +113,10 @@ impl DrainingTasks {
 
     /// The next deadline of any task.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let arrives =
-            self.leaving.values().filter(|arrived| self.updated_at.is_some_and(|seen| **arrived > seen));
+        let arrives = self
+            .leaving
+            .values()
+            .filter(|arrived| self.updated_at.is_some_and(|updated_at| **arrived > updated_at));
         self.removed.values().map(|(_, until)| until).chain(arrives).min().copied()
     }
 }

@@ -17,19 +17,18 @@ pub const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct ExitedTasks(BTreeMap<(NetworkId, Ipv4Addr), Instant>);
 
 impl ExitedTasks {
-    /// Records that node `by` reports the exit of its task at `address`. Returns `false` if the address does not
+    /// Records that node `reporter` reports the exit of its task at `address`. Returns `false` if the address does not
     /// belong to that node, or the report is a duplicate.
     pub fn record_exit(
         &mut self,
         table: &Table,
-        by: &NodeId,
+        reporter: &NodeId,
         (network, address): (NetworkId, Ipv4Addr),
         now: Instant,
     ) -> bool {
-        let its_own = table
-            .endpoints
-            .iter()
-            .any(|known| known.network == network && known.address == address && known.node == *by);
+        let its_own = table.endpoints.iter().any(|endpoint| {
+            endpoint.network == network && endpoint.address == address && endpoint.node == *reporter
+        });
         its_own
             && is_used(table, network, address)
             && self.0.insert((network, address), now + CONFIRMATION_TIMEOUT).is_none()
@@ -47,9 +46,9 @@ impl ExitedTasks {
             return table;
         }
         for service in &mut table.services {
-            let lives = |address: &Ipv4Addr| !self.0.contains_key(&(service.network, *address));
-            service.backends.retain(lives);
-            service.draining.retain(lives);
+            let is_alive = |address: &Ipv4Addr| !self.0.contains_key(&(service.network, *address));
+            service.backends.retain(is_alive);
+            service.draining.retain(is_alive);
         }
         for port in &mut table.ports {
             port.backends.retain(|backend| !self.0.contains_key(&(port.network, backend.address)));
@@ -74,8 +73,10 @@ fn is_used(table: &Table, network: NetworkId, address: Ipv4Addr) -> bool {
         .any(|service| service.backends.contains(&address) || service.draining.contains(&address));
     let mut ports = table.ports.iter().filter(|port| port.network == network);
     let mut routed = table.routed_ports.iter().filter(|port| port.network == network);
-    let has = |backends: &[Backend]| backends.iter().any(|backend| backend.address == address);
-    by_service || ports.any(|port| has(&port.backends)) || routed.any(|port| has(&port.backends))
+    let has_address = |backends: &[Backend]| backends.iter().any(|backend| backend.address == address);
+    by_service
+        || ports.any(|port| has_address(&port.backends))
+        || routed.any(|port| has_address(&port.backends))
 }
 
 #[cfg(test)]

@@ -109,9 +109,10 @@ impl<T, S: Default> Flows<T, S> {
     }
 
     fn ensure_capacity(&mut self, source: IpAddr) -> bool {
-        let own = self.sources.get(&source);
-        let (has, evictable) = own.map_or((0, 0), |own| (own.flows, own.evictable.len()));
-        let victim = if has >= self.limits.per_source {
+        let source_state = self.sources.get(&source);
+        let (flow_count, evictable) =
+            source_state.map_or((0, 0), |source_state| (source_state.flows, source_state.evictable.len()));
+        let victim = if flow_count >= self.limits.per_source {
             source
         } else if self.flows.len() < self.limits.flows {
             return true;

@@ -103,12 +103,12 @@ impl fmt::Display for DropReason {
 }
 
 impl Routes {
-    /// Compiles `table` from the perspective of the node `own`.
-    pub fn new(table: &Table, own: &NodeId) -> Self {
+    /// Compiles `table` from the perspective of the node `local_node`.
+    pub fn new(table: &Table, local_node: &NodeId) -> Self {
         let mut peers: Vec<_> = table
             .nodes
             .iter()
-            .filter(|node| node.id != *own)
+            .filter(|node| node.id != *local_node)
             .map(|node| (node.id.clone(), node.underlay))
             .collect();
         peers.sort();
@@ -116,7 +116,7 @@ impl Routes {
             table.networks.iter().map(|network| (network.id, NetworkRoutes::new(network.gateway))).collect();
         let mut routes = Self { peers, nets };
         for endpoint in &table.endpoints {
-            let owner = routes.owner(&endpoint.node, own);
+            let owner = routes.owner(&endpoint.node, local_node);
             if let (Some(owner), Some(net)) = (owner, routes.nets.get_mut(&endpoint.network)) {
                 net.owners.insert(endpoint.address, owner);
                 if let Owner::Peer(slot) = owner {
@@ -128,20 +128,20 @@ impl Routes {
     }
 
     /// Adds routes for recently released addresses, unless they have been reassigned to another task.
-    pub fn add_released(&mut self, former: &ReleasedAddresses, own: &NodeId) {
-        for (network, address, was) in former.addresses() {
-            let Some(owner) = self.owner(&was.node, own) else { continue };
-            let net = self.nets.entry(network).or_insert_with(|| NetworkRoutes::new(was.gateway));
+    pub fn add_released(&mut self, released: &ReleasedAddresses, local_node: &NodeId) {
+        for (network, address, previous) in released.addresses() {
+            let Some(owner) = self.owner(&previous.node, local_node) else { continue };
+            let net = self.nets.entry(network).or_insert_with(|| NetworkRoutes::new(previous.gateway));
             net.owners.entry(address).or_insert(owner);
         }
     }
 
-    fn owner(&self, node: &NodeId, own: &NodeId) -> Option<Owner> {
-        if node == own {
+    fn owner(&self, node: &NodeId, local_node: &NodeId) -> Option<Owner> {
+        if node == local_node {
             return Some(Owner::Local);
         }
-        let found = self.peers.binary_search_by(|(peer, _)| peer.cmp(node)).ok()?;
-        Slot::try_from(found).ok().map(Owner::Peer)
+        let index = self.peers.binary_search_by(|(peer, _)| peer.cmp(node)).ok()?;
+        Slot::try_from(index).ok().map(Owner::Peer)
     }
 
     /// The gateway of `network`.

@@ -129,7 +129,7 @@ impl NameTable {
             let owner = Owner { namespace: namespace.into(), stack };
             let entry = service.vip.map_or_else(|| service.backends.clone(), |vip| vec![vip]);
             for name in std::iter::once(local).chain(service.aliases.iter().map(String::as_str)) {
-                if !service.named.keys().any(|named| named.eq_ignore_ascii_case(name)) {
+                if !service.named.keys().any(|endpoint_name| endpoint_name.eq_ignore_ascii_case(name)) {
                     net.add(name, &owner, false, &entry);
                 }
                 net.add(&format!("tasks.{name}"), &owner, false, &service.backends);
@@ -143,9 +143,9 @@ impl NameTable {
         }
         for endpoint in &table.endpoints {
             let Some(net) = nets.get_mut(&endpoint.network) else { continue };
-            let known = endpoint.service.as_deref().and_then(|service| owners.get(service));
-            net.namespaces.extend(known.map(|owner| (endpoint.address, owner.namespace.clone())));
-            let owner = known.cloned().unwrap_or_else(|| Owner {
+            let service_owner = endpoint.service.as_deref().and_then(|service| owners.get(service));
+            net.namespaces.extend(service_owner.map(|owner| (endpoint.address, owner.namespace.clone())));
+            let owner = service_owner.cloned().unwrap_or_else(|| Owner {
                 namespace: split_namespace(&net.network.name).0.into(),
                 stack: None,
             });
@@ -186,10 +186,11 @@ impl NameTable {
         let nets = || networks.iter().filter_map(|(id, _)| self.nets.get(id));
         if query.query_type() == RecordType::PTR {
             let Some(address) = parse_reverse_name(query.name()) else { return Resolution::Forward };
-            let own = self.namespace_of(networks);
+            let client_namespace = self.namespace_of(networks);
             let name = nets().find_map(|net| {
                 let name = net.names.get(&address)?;
-                let other = net.namespaces.get(&address).filter(|namespace| Some(&***namespace) != own);
+                let other =
+                    net.namespaces.get(&address).filter(|namespace| Some(&***namespace) != client_namespace);
                 Some(other.map_or_else(|| name.clone(), |namespace| format!("{name}.{namespace}")))
             });
             return match name.and_then(|name| Name::from_utf8(name).ok()) {
@@ -230,8 +231,8 @@ impl NameTable {
             _ => vec![],
         };
         if !addresses.is_empty() {
-            let by = rotation % addresses.len();
-            addresses.rotate_left(by);
+            let offset = rotation % addresses.len();
+            addresses.rotate_left(offset);
         }
         let records = addresses
             .into_iter()
@@ -261,8 +262,8 @@ impl NameTable {
         name: &str,
         find_in: impl Fn(&[(NetworkId, Ipv4Addr)], &str, &str) -> Option<T>,
     ) -> Option<T> {
-        let own = self.namespace_of(networks);
-        let in_own = |name: &str| find_in(networks, own?, name);
+        let client_namespace = self.namespace_of(networks);
+        let in_own = |name: &str| find_in(networks, client_namespace?, name);
         let on_shared = |name: &str| {
             let (name, namespace) = name.rsplit_once('.')?;
             let shared =
@@ -273,7 +274,7 @@ impl NameTable {
         in_own(name).or_else(|| on_shared(name)).or_else(|| {
             let qualified = name.strip_suffix(".cluster.local").unwrap_or(name).strip_suffix(".svc")?;
             let (short, namespace) = qualified.rsplit_once('.')?;
-            match own == Some(namespace) {
+            match client_namespace == Some(namespace) {
                 true => in_own(qualified).or_else(|| in_own(short)),
                 false => on_shared(qualified),
             }
@@ -288,10 +289,10 @@ impl NameTable {
         if let Some((_, address)) = nets().find(is_self) {
             return Some(Found::Addresses(vec![*address]));
         }
-        let own = nets().find_map(|(net, address)| net.stacks.get(address));
+        let client_stack = nets().find_map(|(net, address)| net.stacks.get(address));
         let ranked = nets().enumerate().flat_map(|(position, (net, _))| {
             let rank = move |it: &NameEntry| {
-                (own.is_none() || it.owner.stack.as_ref() != own, it.is_task_name, position)
+                (client_stack.is_none() || it.owner.stack.as_ref() != client_stack, it.is_task_name, position)
             };
             net.entries(namespace, name).map(move |entry| (rank(entry), entry))
         });

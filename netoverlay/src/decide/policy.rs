@@ -104,8 +104,8 @@ impl Policy {
             Some(service) => listed.get(&**service).copied().unwrap_or(true),
         };
         let is_gone = |service: &Arc<str>| !listed.contains_key(&**service);
-        let gone = endpoints().filter(|endpoint| endpoint.service.as_ref().is_some_and(is_gone));
-        policy.orphaned_tasks = gone.map(|endpoint| endpoint.address).collect();
+        let orphaned = endpoints().filter(|endpoint| endpoint.service.as_ref().is_some_and(is_gone));
+        policy.orphaned_tasks = orphaned.map(|endpoint| endpoint.address).collect();
         for endpoint in endpoints() {
             let own = || closed(endpoint).then(|| endpoint.service.clone().unwrap_or_default());
             let Some(service) = subset_keys.get(&endpoint.address).cloned().unwrap_or_else(own) else {
@@ -115,7 +115,7 @@ impl Policy {
             policy.protected_addresses.insert(endpoint.address, service);
             policy.tasks.insert(endpoint.address);
         }
-        let named: BTreeSet<Arc<str>> =
+        let allowed_services: BTreeSet<Arc<str>> =
             policy.rules.values().flatten().map(|allow| allow.service.clone()).collect();
         let grouped = services().filter(|service| !service.groups.is_empty());
         let groups: BTreeMap<&str, &[String]> = grouped.map(|it| (&*it.name, &*it.groups)).collect();
@@ -123,12 +123,12 @@ impl Policy {
             let Some(service) = endpoint.service.as_deref() else { continue };
             let names =
                 groups.get(service).copied().unwrap_or_default().iter().map(String::as_str).chain([service]);
-            for name in names.filter_map(|name| named.get(name)) {
+            for name in names.filter_map(|name| allowed_services.get(name)) {
                 policy.members.entry(name.clone()).or_default().insert(endpoint.address);
             }
         }
         for (group, tasks) in services().flat_map(|service| &service.task_groups) {
-            let name = named.get(group.as_str()).filter(|_| !tasks.is_empty());
+            let name = allowed_services.get(group.as_str()).filter(|_| !tasks.is_empty());
             policy.members.extend(name.map(|name| (name.clone(), tasks.clone())));
         }
         policy

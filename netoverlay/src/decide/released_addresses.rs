@@ -44,12 +44,12 @@ impl ReleasedAddresses {
             Some(((endpoint.network, endpoint.address), owner))
         };
         let before = std::mem::replace(&mut self.current, table.endpoints.iter().filter_map(owned).collect());
-        let left = before.into_iter().filter(|(key, _)| !self.current.contains_key(key));
-        self.released.extend(left.map(|(key, owner)| (key, (owner, now + LINGER_PERIOD))));
+        let released = before.into_iter().filter(|(key, _)| !self.current.contains_key(key));
+        self.released.extend(released.map(|(key, owner)| (key, (owner, now + LINGER_PERIOD))));
         let nodes: BTreeSet<&NodeId> = table.nodes.iter().map(|node| &node.id).collect();
-        let known = &self.current;
+        let current = &self.current;
         self.released.retain(|key, (owner, until)| {
-            *until > now && !known.contains_key(key) && nodes.contains(&owner.node)
+            *until > now && !current.contains_key(key) && nodes.contains(&owner.node)
         });
     }
 

@@ -47,13 +47,13 @@ impl Layout {
             return None;
         }
         let protocol = packet[9];
-        let all = match protocol {
+        let headers_len = match protocol {
             TCP => ip + usize::from(packet.get(ip + 12)? >> 4) * 4,
             UDP => ip + 8,
             _ => ip,
         };
-        let least = if protocol == TCP { ip + 20 } else { all };
-        (all >= least && packet.len() >= all).then_some(Self { ip, headers_len: all, protocol })
+        let len_min = if protocol == TCP { ip + 20 } else { headers_len };
+        (headers_len >= len_min && packet.len() >= headers_len).then_some(Self { ip, headers_len, protocol })
     }
 }
 
@@ -80,7 +80,7 @@ impl<'p> Headers<'p> {
     /// Reads the headers that follow a packet's virtio header; `None` if the packet needs no segmentation. The
     /// payload may be missing.
     pub fn parse(virtio: &[u8; VIRTIO_HEADER_LEN], packet: &'p [u8]) -> Result<Option<Self>, Malformed> {
-        let wanted = match virtio[1] & 0x7f {
+        let expected_protocol = match virtio[1] & 0x7f {
             GSO_NONE => return Ok(None),
             GSO_TCPV4 => TCP,
             GSO_UDP_L4 => UDP,
@@ -88,11 +88,12 @@ impl<'p> Headers<'p> {
         };
         let layout = Layout::parse(packet).ok_or(Malformed)?;
         let size = usize::from(u16::from_ne_bytes([virtio[4], virtio[5]]));
-        let is_sound = layout.protocol == wanted
+        let is_sound = layout.protocol == expected_protocol
             && size != 0
             && layout.headers_len <= HEADERS_MAX
             && layout.headers_len + size <= usize::from(u16::MAX);
-        let headers = Self { bytes: &packet[..layout.headers_len], ip: layout.ip, protocol: wanted, size };
+        let headers =
+            Self { bytes: &packet[..layout.headers_len], ip: layout.ip, protocol: expected_protocol, size };
         if is_sound { Ok(Some(headers)) } else { Err(Malformed) }
     }
 
@@ -271,13 +272,13 @@ impl<'p> Coalescer<'p> {
 /// Returns the header length and whether the protocol is TCP, or `None` if the packet cannot be coalesced. Coalescing
 /// needs unfragmented IPv4 without options, UDP or plain TCP data, and a partial checksum.
 fn coalescable_header(flags: u8, packet: &[u8]) -> Option<(usize, bool)> {
-    let plain = flags & FLAG_PARTIAL_CHECKSUM != 0
+    let is_simple = flags & FLAG_PARTIAL_CHECKSUM != 0
         && packet.len() > 28
         && packet[0] == 0x45
         && packet[6] & 0x3f == 0
         && packet[7] == 0
         && usize::from(u16::from_be_bytes([packet[2], packet[3]])) == packet.len();
-    if !plain {
+    if !is_simple {
         return None;
     }
     let layout = Layout::parse(packet)?;

@@ -86,22 +86,22 @@ impl Conntrack {
         Ok(connections)
     }
 
-    /// Deletes the connections that `wanted` selects, and returns how many. The next packet of a deleted connection is
+    /// Deletes the connections that `should_delete` selects, and returns how many. The next packet of a deleted connection is
     /// treated as a new connection.
     ///
     /// Unreplied connections are looked up again before deletion, because a reply can arrive during the listing. If a
     /// replied connection were deleted, its next reply would come from an address that the client does not know.
-    pub fn delete(&self, mut wanted: impl FnMut(&Connection) -> bool) -> Result<usize> {
+    pub fn delete(&self, mut should_delete: impl FnMut(&Connection) -> bool) -> Result<usize> {
         let mut deleted = 0;
-        for listed in self.list()? {
-            if !wanted(&listed) {
+        for entry in self.list()? {
+            if !should_delete(&entry) {
                 continue;
             }
-            let still = match listed.has_reply {
-                true => Some(listed),
-                false => self.look_up(&listed)?.filter(&mut wanted),
+            let confirmed = match entry.has_reply {
+                true => Some(entry),
+                false => self.look_up(&entry)?.filter(&mut should_delete),
             };
-            if let Some(connection) = still {
+            if let Some(connection) = confirmed {
                 deleted += usize::from(self.forget(&connection)?);
             }
         }
@@ -148,13 +148,13 @@ impl Connection {
 
 fn parse(attributes: &[u8]) -> Option<Connection> {
     let raw_reply = attribute(attributes, TUPLE_REPLY)?;
-    let four = |kind| attribute(attributes, kind).map(parse_u32).unwrap_or_default();
+    let read_u32 = |kind| attribute(attributes, kind).map(parse_u32).unwrap_or_default();
     Some(Connection {
         original: parse_tuple(attribute(attributes, TUPLE_ORIGINAL)?)?,
         reply: parse_tuple(raw_reply)?,
-        dnat: four(STATUS) & STATUS_DNAT != 0,
-        has_reply: four(STATUS) & STATUS_SEEN_REPLY != 0,
-        mark: four(MARK),
+        dnat: read_u32(STATUS) & STATUS_DNAT != 0,
+        has_reply: read_u32(STATUS) & STATUS_SEEN_REPLY != 0,
+        mark: read_u32(MARK),
         raw_reply: raw_reply.to_vec(),
         raw_id: attribute(attributes, ID)?.to_vec(),
     })

@@ -198,13 +198,13 @@ impl Socket {
         }
     }
 
-    /// Sends one netfilter dump request and passes the attributes of each response to `each`.
-    pub(super) fn dump(&self, request: &Writer, mut each: impl FnMut(&[u8])) -> Result<()> {
-        self.query(request, |body| each(body.get(4..).unwrap_or_default()))
+    /// Sends one netfilter dump request and passes the attributes of each response to `visit`.
+    pub(super) fn dump(&self, request: &Writer, mut visit: impl FnMut(&[u8])) -> Result<()> {
+        self.query(request, |body| visit(body.get(4..).unwrap_or_default()))
     }
 
-    /// Sends one request, which must ask for a dump or an acknowledgment, and passes each response's body to `each`.
-    pub(super) fn query(&self, request: &Writer, mut each: impl FnMut(&[u8])) -> Result<()> {
+    /// Sends one request, which must ask for a dump or an acknowledgment, and passes each response's body to `visit`.
+    pub(super) fn query(&self, request: &Writer, mut visit: impl FnMut(&[u8])) -> Result<()> {
         let action = request.labels.first().cloned().unwrap_or_default();
         let failed = |source| Error::new(action.clone(), &self.netns, source);
         let _guard = self.acquire();
@@ -222,7 +222,7 @@ impl Socket {
                         Some((error, _)) => return Err(failed(error)),
                         None => return Ok(()),
                     },
-                    _ => each(message.body),
+                    _ => visit(message.body),
                 }
             }
         }
@@ -253,8 +253,9 @@ impl Socket {
 
     fn receive(&self, buffer: &mut [u8], flags: libc::c_int) -> io::Result<usize> {
         // SAFETY: the kernel writes at most `buffer.len()` bytes into the buffer.
-        let got = unsafe { libc::recv(self.fd.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), flags) };
-        if got < 0 { Err(io::Error::last_os_error()) } else { Ok(got as usize) }
+        let received =
+            unsafe { libc::recv(self.fd.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), flags) };
+        if received < 0 { Err(io::Error::last_os_error()) } else { Ok(received as usize) }
     }
 }
 
@@ -334,10 +335,12 @@ fn open_socket(protocol: libc::c_int) -> io::Result<OwnedFd> {
     let fd = unsafe { OwnedFd::from_raw_fd(fd) };
     let timeout = libc::timeval { tv_sec: 5, tv_usec: 0 };
     set_socket_option(&fd, libc::SOL_SOCKET, libc::SO_RCVTIMEO, &timeout)?;
-    for (force, plain) in [(libc::SO_SNDBUFFORCE, libc::SO_SNDBUF), (libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)] {
+    for (force, fallback) in
+        [(libc::SO_SNDBUFFORCE, libc::SO_SNDBUF), (libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)]
+    {
         // Without `CAP_NET_ADMIN` on the host, the system-wide limit applies.
         set_socket_option(&fd, libc::SOL_SOCKET, force, &BUFFER_LEN)
-            .or_else(|_| set_socket_option(&fd, libc::SOL_SOCKET, plain, &BUFFER_LEN))?;
+            .or_else(|_| set_socket_option(&fd, libc::SOL_SOCKET, fallback, &BUFFER_LEN))?;
     }
     for name in [libc::NETLINK_EXT_ACK, libc::NETLINK_CAP_ACK] {
         set_socket_option(&fd, libc::SOL_NETLINK, name, &1)?;
@@ -347,11 +350,11 @@ fn open_socket(protocol: libc::c_int) -> io::Result<OwnedFd> {
 
 fn set_socket_option<T>(fd: &OwnedFd, level: libc::c_int, name: libc::c_int, value: &T) -> io::Result<()> {
     // SAFETY: the pointer and length are those of `value`, a plain C value.
-    let done = unsafe {
+    let result = unsafe {
         let len = mem::size_of::<T>() as libc::socklen_t;
         libc::setsockopt(fd.as_raw_fd(), level, name, std::ptr::from_ref(value).cast(), len)
     };
-    if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -39,10 +39,10 @@ pub(super) fn iptables_rules() -> [String; 2] {
 }
 
 /// Adds, moves or removes the exceptions in the filter table of `program`; `true` if anything was changed.
-pub(super) fn sync_iptables(program: &str, wanted: bool) -> io::Result<bool> {
+pub(super) fn sync_iptables(program: &str, is_needed: bool) -> io::Result<bool> {
     let mut changed = false;
     for chain in ["FORWARD", "OUTPUT"] {
-        for arguments in plan_commands(chain, &run(program, &format!("-w 5 -S {chain}"))?, wanted) {
+        for arguments in plan_commands(chain, &run(program, &format!("-w 5 -S {chain}"))?, is_needed) {
             run(program, &format!("-w 5 {arguments}"))?;
             changed = true;
         }
@@ -54,11 +54,11 @@ pub(super) fn sync_iptables(program: &str, wanted: bool) -> io::Result<bool> {
 pub(super) fn sync_firewalld(table: &Table, interfaces: &[Interface]) -> io::Result<()> {
     let wildcard = format!("{HOST_PREFIX}+");
     let names = interfaces.iter().map(|interface| interface.link.name.clone());
-    let (mut wanted, foreign): (BTreeSet<_>, BTreeSet<_>) =
+    let (mut uplinks, foreign): (BTreeSet<_>, BTreeSet<_>) =
         names.filter(|name| name.starts_with(HOST_PREFIX)).partition(|name| is_uplink(name));
     // The wildcard saves a slow call for each network, but must not trust another program's interface.
-    if foreign.is_empty() && !wanted.is_empty() {
-        wanted = BTreeSet::from([wildcard.clone()]);
+    if foreign.is_empty() && !uplinks.is_empty() {
+        uplinks = BTreeSet::from([wildcard.clone()]);
     }
     let compared = table.chains.values().flat_map(|chain| chain.rules.iter().flatten());
     let bound = compared.filter_map(|expression| match expression {
@@ -71,7 +71,7 @@ pub(super) fn sync_firewalld(table: &Table, interfaces: &[Interface]) -> io::Res
         _ => None,
     });
     let bound: BTreeSet<String> = bound.collect();
-    for (verb, names) in [("add", &wanted - &bound), ("remove", &bound - &wanted)] {
+    for (verb, names) in [("add", &uplinks - &bound), ("remove", &bound - &uplinks)] {
         let options: String = names.iter().map(|name| format!(" --{verb}-interface={name}")).collect();
         if !options.is_empty() {
             run("firewall-cmd", &format!("--zone=trusted{options}"))?;
@@ -87,28 +87,28 @@ pub(super) fn sync_firewalld(table: &Table, interfaces: &[Interface]) -> io::Res
 fn plan_commands(chain: &str, listing: &str, wanted: bool) -> Vec<String> {
     let prefix = format!("-A {chain} ");
     let rules: Vec<&str> = listing.lines().filter_map(|line| line.strip_prefix(&prefix)).collect();
-    let (own, others): (Vec<&str>, Vec<&str>) =
+    let (own_rules, foreign_rules): (Vec<&str>, Vec<&str>) =
         rules.iter().partition(|rule| rule.ends_with(OWN_RULE_SUFFIX));
     let [outgoing, replies] = iptables_rules().map(|rule| rule + OWN_RULE_SUFFIX);
     let (position, needed) = if chain == "FORWARD" {
-        let first_catch_all = others.iter().position(|rule| is_catch_all(rule));
+        let first_catch_all = foreign_rules.iter().position(|rule| is_catch_all(rule));
         let drops = listing.lines().any(|line| line == "-P FORWARD DROP");
         let is_needed = wanted && (drops || first_catch_all.is_some());
         (
-            first_catch_all.unwrap_or(others.len()),
+            first_catch_all.unwrap_or(foreign_rules.len()),
             if is_needed { vec![outgoing, replies] } else { Vec::new() },
         )
     } else {
         // Oracle's images reject the host's packets to link-local addresses, which include replies to containers.
-        let filter = others.iter().position(|rule| rule.starts_with("-d 169.254.0.0/16 "));
+        let filter = foreign_rules.iter().position(|rule| rule.starts_with("-d 169.254.0.0/16 "));
         (filter.unwrap_or(0), Vec::from_iter((wanted && filter.is_some()).then_some(replies)))
     };
-    let mut expected = others;
+    let mut expected = foreign_rules;
     expected.splice(position..position, needed.iter().map(String::as_str));
     if expected == rules {
         return Vec::new();
     }
-    let deletions = own.iter().map(|rule| format!("-D {chain} {rule}"));
+    let deletions = own_rules.iter().map(|rule| format!("-D {chain} {rule}"));
     let insertions =
         needed.iter().zip(position + 1..).map(|(rule, number)| format!("-I {chain} {number} {rule}"));
     deletions.chain(insertions).collect()
@@ -131,12 +131,12 @@ fn run(program: &str, arguments: &str) -> io::Result<String> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories =
         std::env::split_paths(&path).chain(["/usr/sbin", "/sbin", "/usr/bin"].map(PathBuf::from));
-    let found = directories
+    let executable = directories
         .filter(|path| path.is_absolute())
         .map(|path| path.join(program))
         .find(|path| path.is_file());
     let (reader, writer) = io::pipe()?;
-    let mut child = Command::new(found.ok_or_else(|| failed(&"command not found"))?)
+    let mut child = Command::new(executable.ok_or_else(|| failed(&"command not found"))?)
         .args(arguments.split(' '))
         .stdin(Stdio::null())
         .stdout(writer.try_clone()?)
@@ -144,13 +144,13 @@ fn run(program: &str, arguments: &str) -> io::Result<String> {
         .spawn()
         .map_err(|error| failed(&error))?;
     let (sender, receiver) = mpsc::channel();
-    let reading = std::thread::Builder::new().name("firewall-output".into()).spawn(move || {
+    let reader_thread = std::thread::Builder::new().name("firewall-output".into()).spawn(move || {
         let mut output = Vec::new();
         // The exit status tells whether the output is complete.
         let _ = reader.take(OUTPUT_MAX_BYTES).read_to_end(&mut output);
         let _ = sender.send(String::from_utf8_lossy(&output).into_owned());
     });
-    let output = reading.ok().and_then(|_| receiver.recv_timeout(COMMAND_TIMEOUT).ok());
+    let output = reader_thread.ok().and_then(|_| receiver.recv_timeout(COMMAND_TIMEOUT).ok());
     if output.is_none() {
         child.kill()?;
     }

@@ -234,7 +234,7 @@ impl Firewall {
         });
         external
             .filter_map(|interface| {
-                Some((interface, interface.addresses.iter().map(|its| its.0).find(is_usable)?))
+                Some((interface, interface.addresses.iter().map(|entry| entry.0).find(is_usable)?))
             })
             .collect()
     }

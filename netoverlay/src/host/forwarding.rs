@@ -157,7 +157,7 @@ fn ensure_table(nft: &Nft, table: Table, present: Option<&packet_filter::Table>)
     let has_rules = |chain: &Chain| {
         present
             .and_then(|table| table.chains.get(&chain.name))
-            .is_some_and(|its| its.rules.len() == chain.rules.len())
+            .is_some_and(|installed| installed.rules.len() == chain.rules.len())
     };
     if table.chains.iter().all(has_rules) {
         nft.ensure_table(&table).map(drop)

@@ -84,6 +84,7 @@ impl Interface {
 
 pub(super) async fn list(links: &Links) -> Result<Vec<Interface>> {
     let mut addresses = links.all_addresses().await?;
-    let with = |link: Link| Interface { addresses: addresses.remove(&link.index).unwrap_or_default(), link };
-    Ok(links.list().await?.into_iter().map(with).collect())
+    let to_interface =
+        |link: Link| Interface { addresses: addresses.remove(&link.index).unwrap_or_default(), link };
+    Ok(links.list().await?.into_iter().map(to_interface).collect())
 }

@@ -25,6 +25,6 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce(&Netns) -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let inside = netns.clone();
-    let done = tokio::task::spawn_blocking(move || inside.run(|| work(&inside))?).await;
-    done.map_err(|error| Error::new("finish a background job", netns, std::io::Error::other(error)))?
+    let result = tokio::task::spawn_blocking(move || inside.run(|| work(&inside))?).await;
+    result.map_err(|error| Error::new("finish a background job", netns, std::io::Error::other(error)))?
 }

@@ -55,7 +55,10 @@ pub async fn probe_egress(target: SocketAddr, timeout: Duration) -> Result<Egres
         return Ok(Egress::Untestable { reason: "it is an IPv6 address, and container networks are IPv4" });
     }
     let host = Netns::current()?;
-    let is_own = interfaces::list(&Links::open(&host)?).await?.iter().any(|its| its.has_address(target.ip()));
+    let is_own = interfaces::list(&Links::open(&host)?)
+        .await?
+        .iter()
+        .any(|interface| interface.has_address(target.ip()));
     if is_own || target.ip().is_loopback() || target.ip().is_unspecified() {
         return Ok(Egress::Untestable { reason: "it is an address of this host" });
     }

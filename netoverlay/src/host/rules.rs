@@ -71,25 +71,25 @@ impl HostRules {
         let find = |family: &str, name: &str| {
             tables.iter().find(|table| table.family == family && table.name == name)
         };
-        let wanted = interfaces.iter().any(Interface::is_uplink);
+        let has_uplink = interfaces.iter().any(Interface::is_uplink);
         // One firewall's failure must not keep the others from being updated.
         let mut result = Ok(());
         if let Some(table) = find("ip", "filter") {
-            let state = Some((wanted, ["FORWARD", "OUTPUT"].map(|name| table.chains.get(name).cloned())));
+            let state = Some((has_uplink, ["FORWARD", "OUTPUT"].map(|name| table.chains.get(name).cloned())));
             if self.last_synced != state
                 && table.chains.keys().any(|name| name == "FORWARD" || name == "OUTPUT")
             {
-                let changed = exceptions::sync_iptables("iptables-nft", wanted);
+                let changed = exceptions::sync_iptables("iptables-nft", has_uplink);
                 self.last_synced = state.filter(|_| matches!(changed, Ok(false)));
                 result = changed.map(drop);
             }
         }
-        let had_uplinks = std::mem::replace(&mut self.had_uplinks, wanted);
-        if (wanted || had_uplinks) && exceptions::has_legacy_filter() {
-            result = result.and(exceptions::sync_iptables("iptables-legacy", wanted).map(drop));
+        let had_uplinks = std::mem::replace(&mut self.had_uplinks, has_uplink);
+        if (has_uplink || had_uplinks) && exceptions::has_legacy_filter() {
+            result = result.and(exceptions::sync_iptables("iptables-legacy", has_uplink).map(drop));
         }
         // Leave an administrator's zone binding alone as long as there have been no uplinks.
-        if let Some(table) = find("inet", "firewalld").filter(|_| wanted || had_uplinks) {
+        if let Some(table) = find("inet", "firewalld").filter(|_| has_uplink || had_uplinks) {
             result = result.and(exceptions::sync_firewalld(table, interfaces));
         }
         result

@@ -64,13 +64,13 @@ impl HostWatch {
 
     /// Waits, for at most `timeout`, until the rules match the uplinks that exist now.
     pub async fn sync(&self, timeout: Duration) {
-        let each = self.requests.iter().map(|requests| async move {
-            let (reply, done) = oneshot::channel();
+        let syncs = self.requests.iter().map(|requests| async move {
+            let (reply, response) = oneshot::channel();
             if requests.send(reply).await.is_ok() {
-                let _ = done.await;
+                let _ = response.await;
             }
         });
-        if tokio::time::timeout(timeout, futures_util::future::join_all(each)).await.is_err() {
+        if tokio::time::timeout(timeout, futures_util::future::join_all(syncs)).await.is_err() {
             tracing::warn!("the host's firewall is slow to update; egress may be delayed");
         }
     }

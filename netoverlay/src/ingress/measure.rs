@@ -80,9 +80,9 @@ pub(crate) async fn measure(mesh: &Mesh, peer: NodeId) -> Result<Throughput, Mea
 
 /// Sends data for as long as the peer reads it, and then waits forever.
 async fn send_load<T>(sender: &mut Sender) -> T {
-    let mut left = BYTES_MAX;
-    while left > 0 && sender.send(CHUNK).await.is_ok() {
-        left = left.saturating_sub(CHUNK.len() as u64);
+    let mut remaining = BYTES_MAX;
+    while remaining > 0 && sender.send(CHUNK).await.is_ok() {
+        remaining = remaining.saturating_sub(CHUNK.len() as u64);
     }
     std::future::pending().await
 }
@@ -92,8 +92,8 @@ async fn read_result(receiver: &mut Receiver) -> Option<Throughput> {
     while message.len() < RESULT_BYTES {
         message.extend_from_slice(&receiver.receive().await.ok()??);
     }
-    let (bytes, took) = (message.get_u64(), Duration::from_micros(message.get_u64()));
-    Some(Throughput { bytes, elapsed: took })
+    let (bytes, elapsed) = (message.get_u64(), Duration::from_micros(message.get_u64()));
+    Some(Throughput { bytes, elapsed })
 }
 
 /// Measures what a peer sends, and reports the result.
@@ -112,11 +112,11 @@ pub(super) async fn serve(stream: Stream, limit: &Semaphore) {
     {
         bytes += chunk.len() as u64;
     }
-    let took = started.elapsed().as_micros() as u64;
+    let elapsed_us = started.elapsed().as_micros() as u64;
     drop(receiver);
     let mut message = BytesMut::with_capacity(RESULT_BYTES);
     message.put_u64(bytes);
-    message.put_u64(took);
+    message.put_u64(elapsed_us);
     if sender.send(message.freeze()).await.is_ok() {
         // An error only means that the peer is gone.
         let _ = sender.finish().await;

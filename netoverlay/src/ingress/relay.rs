@@ -140,13 +140,13 @@ impl Pipe {
             moved => Ok(moved?),
         };
         while let Ok(filled) = timeout(BULK_IDLE_TIMEOUT, from.async_io(Interest::READABLE, fill)).await {
-            let mut left = filled?;
-            if left == 0 {
+            let mut remaining = filled?;
+            if remaining == 0 {
                 break;
             }
-            while left > 0 {
-                let drain = || Ok(splice(&self.reader, None, to, None, left, flags)?);
-                left -= to.async_io(Interest::WRITABLE, drain).await?;
+            while remaining > 0 {
+                let drain = || Ok(splice(&self.reader, None, to, None, remaining, flags)?);
+                remaining -= to.async_io(Interest::WRITABLE, drain).await?;
             }
             tokio::task::consume_budget().await;
         }

@@ -74,7 +74,7 @@ impl ReachError {
 /// Whether gateways may reach a task of `node`.
 pub(super) fn is_routed_task(table: &Table, request: &Request, node: &NodeId) -> bool {
     request.protocol == Protocol::Tcp
-        && node_of(table, request.network, request.target).is_some_and(|its| its == *node)
+        && node_of(table, request.network, request.target).is_some_and(|task_node| task_node == *node)
 }
 
 fn routed_ports(table: &Table, network: NetworkId, target_port: u16) -> impl Iterator<Item = &RoutedPort> {
@@ -94,9 +94,10 @@ impl Ingress {
         network: NetworkId,
         count: usize,
     ) -> io::Result<Vec<std::net::TcpStream>> {
-        let own = self.view.borrow().table.gateway_of(&self.node, network);
-        let own = own.ok_or_else(|| io::Error::from(io::ErrorKind::AddrNotAvailable))?;
-        self.connector.sockets(network, own, count)
+        let gateway_address = self.view.borrow().table.gateway_of(&self.node, network);
+        let gateway_address =
+            gateway_address.ok_or_else(|| io::Error::from(io::ErrorKind::AddrNotAvailable))?;
+        self.connector.sockets(network, gateway_address, count)
     }
 
     /// Connects from the gateway's own address, if it has one.

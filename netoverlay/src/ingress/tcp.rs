@@ -200,9 +200,9 @@ impl Ingress {
     /// Whether any task other than `backend` is not excluded. If there is none, the client stays with `backend`.
     fn has_other(&self, port: Binding, backend: &Backend, excluded: &Excluded) -> bool {
         let view = self.view.borrow();
-        let mut others = view.port(Protocol::Tcp, port).into_iter().flat_map(balance::candidates);
+        let mut candidates = view.port(Protocol::Tcp, port).into_iter().flat_map(balance::candidates);
         excluded.nodes.len() + excluded.tasks.len() < FAILOVERS_MAX
-            && others.any(|other| other != backend && !excluded.contains(other))
+            && candidates.any(|other| other != backend && !excluded.contains(other))
     }
 
     /// Waits for the first byte of either side, or until the task is lost. If it is lost before the first
@@ -211,11 +211,11 @@ impl Ingress {
         let Stream { receiver, round_trip, .. } = match upstream {
             Upstream::Remote(stream) => stream,
             Upstream::Local(task) => {
-                let (mut its, mut ours) = ([0], [0]);
+                let (mut task_byte, mut client_byte) = ([0], [0]);
                 return tokio::select! {
                     biased;
-                    received = task.peek(&mut its) => if received.is_ok() { FirstEvent::Data } else { FirstEvent::Reset },
-                    _ = client.peek(&mut ours) => FirstEvent::Data,
+                    received = task.peek(&mut task_byte) => if received.is_ok() { FirstEvent::Data } else { FirstEvent::Reset },
+                    _ = client.peek(&mut client_byte) => FirstEvent::Data,
                 };
             }
         };
@@ -303,15 +303,15 @@ impl Ingress {
         let mut waiting = order();
         let (deadline, reconnect_deadline) =
             (Instant::now() + CONNECT_TIMEOUT, Instant::now() + RECONNECT_TIMEOUT);
-        let mut trying = FuturesUnordered::new();
+        let mut attempts = FuturesUnordered::new();
         let mut next_at = Instant::now();
         let mut errors: Vec<FailedAttempt> = Vec::new();
         loop {
-            if trying.is_empty() || Instant::now() >= next_at {
+            if attempts.is_empty() || Instant::now() >= next_at {
                 if let Some(backend) = waiting.pop_front() {
-                    trying.push(self.connect_backend(published, backend, call));
+                    attempts.push(self.connect_backend(published, backend, call));
                     next_at = Instant::now() + ATTEMPT_DELAY;
-                } else if trying.is_empty() {
+                } else if attempts.is_empty() {
                     let was_disconnected = errors.iter().any(|error| error.was_disconnected);
                     let has_table_skew = errors.iter().any(|error| error.has_table_skew);
                     if !has_table_skew
@@ -332,7 +332,7 @@ impl Ingress {
                 }
             }
             tokio::select! {
-                Some(result) = trying.next() => match result {
+                Some(result) = attempts.next() => match result {
                     Ok(found) => return Ok(found),
                     Err(error) => {
                         errors.push(error);
@@ -352,8 +352,9 @@ impl Ingress {
         call: ClientAddresses,
     ) -> Result<(Backend, Upstream), FailedAttempt> {
         let target = port.target(&backend);
-        let error =
-            |why: &dyn std::fmt::Display| FailedAttempt::new(format!("{target} on {}: {why}", backend.node));
+        let error = |reason: &dyn std::fmt::Display| {
+            FailedAttempt::new(format!("{target} on {}: {reason}", backend.node))
+        };
         let mut upstream = if backend.node == self.node {
             let task = self.connector.connect(port.network, call.from, target).await;
             Upstream::Local(task.map_err(|source| error(&source))?)
@@ -376,14 +377,14 @@ impl Ingress {
     }
 
     /// Waits for a disconnected node with a task for this port to come back, as after a restart. Returns `true` if the
-    /// view changes before the deadline `by`. If the node has already reconnected, `was_disconnected` is set or the
+    /// view changes before the deadline `deadline`. If the node has already reconnected, `was_disconnected` is set or the
     /// view has already changed.
     async fn wait_for_reconnect(
         &self,
         port: &PublishedPort,
         was_disconnected: bool,
         updates: &mut watch::Receiver<View>,
-        by: Instant,
+        deadline: Instant,
     ) -> bool {
         // If all backends are local, there is no need to query the data thread.
         if port.backends.iter().all(|backend| backend.node == self.node) {
@@ -391,9 +392,9 @@ impl Ingress {
         }
         let peers = self.mesh.status().await;
         let is_disconnected = |node: &NodeId| peers.iter().any(|peer| peer.node == *node && !peer.connected);
-        let has_update = Instant::now() < by && updates.has_changed().is_ok_and(|changed| changed);
+        let has_update = Instant::now() < deadline && updates.has_changed().is_ok_and(|changed| changed);
         (was_disconnected || has_update || port.backends.iter().any(|backend| is_disconnected(&backend.node)))
-            && timeout_at(by, updates.changed()).await.is_ok_and(|changed| changed.is_ok())
+            && timeout_at(deadline, updates.changed()).await.is_ok_and(|changed| changed.is_ok())
     }
 
     /// Opens a stream to a task on another node; returns when that node has reached the task.

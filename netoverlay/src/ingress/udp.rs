@@ -99,17 +99,18 @@ impl AsRef<[u8]> for QueuedDatagram {
 
 impl Flow {
     /// Queues a datagram, if the budgets allow it.
-    fn try_enqueue(&self, data: &[u8], all: &Arc<Semaphore>) {
+    fn try_enqueue(&self, data: &[u8], shared: &Arc<Semaphore>) {
         let cost = u32::try_from(DATAGRAM_COST + data.len()).expect("a datagram is shorter than 4 GiB");
-        let (Ok(own), Ok(all)) =
-            (self.budget.0.clone().try_acquire_many_owned(cost), all.clone().try_acquire_many_owned(cost))
+        let (Ok(flow_permit), Ok(shared)) =
+            (self.budget.0.clone().try_acquire_many_owned(cost), shared.clone().try_acquire_many_owned(cost))
         else {
             return;
         };
         // If the queue is full, the datagram is dropped and its permits are released.
-        let _ = self
-            .queue
-            .try_send(Bytes::from_owner(QueuedDatagram { frame: encode_frame(data), _permits: [own, all] }));
+        let _ = self.queue.try_send(Bytes::from_owner(QueuedDatagram {
+            frame: encode_frame(data),
+            _permits: [flow_permit, shared],
+        }));
     }
 }
 
@@ -125,7 +126,7 @@ impl Ingress {
         let mut view = self.view.clone();
         let (tasks, _) = watch::channel(PortBackends::for_port(&view.borrow_and_update(), port));
         // Each flow reports its end once.
-        let (ended, mut endings) = mpsc::unbounded_channel();
+        let (closed_sender, mut endings) = mpsc::unbounded_channel();
         let mut buffer = vec![0; DATAGRAM_MAX];
         loop {
             let received = tokio::select! {
@@ -147,17 +148,17 @@ impl Ingress {
             if flows.get(from).is_none_or(|flow| flow.queue.is_closed()) {
                 let (waiting, queue) = mpsc::channel(QUEUE_MAX);
                 let state = Arc::<FlowState>::default();
-                let mut begun = None;
-                let fits = flows.begin(from, |number, budget: &ByteBudget| {
-                    begun = Some(number);
+                let mut flow_number = None;
+                let is_admitted = flows.begin(from, |number, budget: &ByteBudget| {
+                    flow_number = Some(number);
                     Flow { queue: waiting, state: state.clone(), budget: budget.clone() }
                 });
-                let Some(number) = begun.filter(|_| fits) else {
+                let Some(number) = flow_number.filter(|_| is_admitted) else {
                     tracing::debug!(port = port.port, %from, "datagram dropped: too many flows");
                     continue;
                 };
                 let (ingress, port_socket, stop) = (self.clone(), port_socket.clone(), stop.clone());
-                let (ended, tasks) = (ended.clone(), tasks.subscribe());
+                let (closed_sender, tasks) = (closed_sender.clone(), tasks.subscribe());
                 self.tracker.spawn(async move {
                     let client = Client { port_socket: &port_socket, address: from, state: &state };
                     tokio::select! {
@@ -165,7 +166,7 @@ impl Ingress {
                         () = ingress.serve_flow(client, port, queue, tasks) => {}
                     }
                     // The receiver is gone if the port is no longer served.
-                    let _ = ended.send((from, number));
+                    let _ = closed_sender.send((from, number));
                 });
             }
             let Some(flow) = flows.get(from) else { continue };
@@ -192,7 +193,7 @@ impl Ingress {
         };
         // Note whether the node is already suspect: it has just responded, so the flow stays usable.
         let suspect = self.view.borrow().suspects.contains(&task.node);
-        let left =
+        let is_removed =
             |tasks: &PortBackends| !(if suspect { &tasks.listed } else { &tasks.usable }).contains(&task);
         let carry = async {
             match upstream {
@@ -201,7 +202,7 @@ impl Ingress {
             }
         };
         tokio::select! {
-            _ = tasks.wait_for(left) => {}
+            _ = tasks.wait_for(is_removed) => {}
             () = carry => {}
         }
     }
@@ -360,13 +361,13 @@ async fn next_frame(task: &UdpSocket) -> io::Result<Bytes> {
     }
     loop {
         task.readable().await?;
-        let taken = BUFFER.with_borrow_mut(|buffer| {
+        let received = BUFFER.with_borrow_mut(|buffer| {
             let length = task.try_recv(buffer)?;
             Ok(encode_frame(&buffer[..length]))
         });
-        match taken {
+        match received {
             Err(error) if io::Error::kind(&error) == io::ErrorKind::WouldBlock => {}
-            taken => return taken,
+            received => return received,
         }
     }
 }

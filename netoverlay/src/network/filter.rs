@@ -94,11 +94,11 @@ pub(super) fn build_table(spec: &Spec, backends: &Backends) -> Table {
     });
     // Hairpin NAT: after DNAT, source and destination are equal only if a task connects to itself.
     let tasks: BTreeSet<Ipv4Addr> = served.iter().flat_map(|vip| &vip.backends).copied().collect();
-    let own = |task: &Ipv4Addr| vec![Value::Address((*task).into()), Value::Address((*task).into())];
+    let hairpin_pair = |task: &Ipv4Addr| vec![Value::Address((*task).into()), Value::Address((*task).into())];
     table.sets.push(Set {
         name: "hairpin".to_owned(),
         key: vec![Field::IpSource, Field::IpDestination],
-        elements: Elements::Keys(tasks.iter().map(own).collect()),
+        elements: Elements::Keys(tasks.iter().map(hairpin_pair).collect()),
     });
 
     table.sets.push(Set {
@@ -163,12 +163,12 @@ pub(super) fn build_table(spec: &Spec, backends: &Backends) -> Table {
 }
 
 /// A chain that rejects immediately, so that clients do not wait for a timeout: TCP with a reset, other protocols with
-/// `otherwise`.
-pub(super) fn reject_chain(name: &str, otherwise: RejectWith) -> Chain {
+/// `fallback`.
+pub(super) fn reject_chain(name: &str, fallback: RejectWith) -> Chain {
     let is_tcp = Statement::Is(Field::Protocol, Value::Byte(TCP));
     let rules = vec![
         Rule(vec![is_tcp, Statement::Reject(RejectWith::TcpReset)]),
-        Rule(vec![Statement::Reject(otherwise)]),
+        Rule(vec![Statement::Reject(fallback)]),
     ];
     Chain::regular(name, rules)
 }
@@ -176,16 +176,16 @@ pub(super) fn reject_chain(name: &str, otherwise: RejectWith) -> Chain {
 /// Whether the change from `before` to `now` might forbid connections that were allowed.
 pub(super) fn revokes_connections(before: &Backends, now: &Backends) -> bool {
     let vips: BTreeMap<Ipv4Addr, &Vip> = now.vips.iter().map(|vip| (vip.address, vip)).collect();
-    let ends = |old: &Vip| {
+    let is_revoked = |old: &Vip| {
         vips.get(&old.address).is_none_or(|new| {
-            let keeps = |task| new.backends.contains(task) || new.draining.contains(task);
-            !old.backends.iter().chain(&old.draining).all(keeps)
+            let is_retained = |task| new.backends.contains(task) || new.draining.contains(task);
+            !old.backends.iter().chain(&old.draining).all(is_retained)
                 || !new.closed.is_subset(&old.closed)
                 || old.ports != new.ports
                 || old.backends.iter().any(|task| old.ports_of(*task) != new.ports_of(*task))
         })
     };
-    before.policy != now.policy || before.outdated && !now.outdated || before.vips.iter().any(ends)
+    before.policy != now.policy || before.outdated && !now.outdated || before.vips.iter().any(is_revoked)
 }
 
 /// The rules that decide which conntrack entries are stale.

@@ -29,13 +29,13 @@ pub struct GatewayPorts {
 impl GatewayPorts {
     /// The ports for the gateway of `node`; `None` if it has no address on the network.
     pub fn new(table: &table::Table, node: &NodeId, network: NetworkId) -> Option<Self> {
-        let own = table.gateway_of(node, network)?;
+        let gateway_address = table.gateway_of(node, network)?;
         let mut tasks: BTreeMap<u16, BTreeSet<Ipv4Addr>> = BTreeMap::new();
         for port in table.routed_ports.iter().filter(|port| port.network == network) {
             let addresses = port.backends.iter().map(|backend| backend.address);
             tasks.entry(port.target_port).or_default().extend(addresses);
         }
-        Some(Self { address: own, tasks })
+        Some(Self { address: gateway_address, tasks })
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) fn add(table: &mut Table, spec: &Spec, policy: &Policy) -> Vec<Rule> 
         return Vec::new();
     }
     let to = |service: &str| format!("to-{service}");
-    let of = |service: &str| format!("of-{service}");
+    let set_name = |service: &str| format!("of-{service}");
     let keys = |addresses: &BTreeSet<Ipv4Addr>| {
         Elements::Keys(addresses.iter().map(|address| vec![Value::Address((*address).into())]).collect())
     };
@@ -45,13 +45,13 @@ pub(super) fn add(table: &mut Table, spec: &Spec, policy: &Policy) -> Vec<Rule> 
         elements: keys(&policy.tasks),
     });
     for (service, members) in &policy.members {
-        table.sets.push(Set { name: of(service), key: vec![Field::IpSource], elements: keys(members) });
+        table.sets.push(Set { name: set_name(service), key: vec![Field::IpSource], elements: keys(members) });
     }
     for (service, allowed) in &policy.rules {
-        let known = allowed.iter().filter(|allow| policy.members.contains_key(&allow.service));
-        let mut rules: Vec<Rule> = known
+        let with_members = allowed.iter().filter(|allow| policy.members.contains_key(&allow.service));
+        let mut rules: Vec<Rule> = with_members
             .map(|allow| {
-                let mut rule = vec![Statement::In(vec![Field::IpSource], of(&allow.service))];
+                let mut rule = vec![Statement::In(vec![Field::IpSource], set_name(&allow.service))];
                 if let Some((protocol, port)) = allow.port {
                     rule.push(Statement::Is(Field::Protocol, Value::Byte(protocol_number(protocol))));
                     rule.push(Statement::Is(Field::DestinationPort, Value::Port(port)));

@@ -135,7 +135,7 @@ fn parse_max_gid(map: &str) -> Option<u32> {
 }
 
 fn dns_table(udp_port: u16, tcp_port: u16) -> Table {
-    let lead = |protocol, port| {
+    let redirect = |protocol, port| {
         let to = SocketAddrV4::new(NAME_SERVER, port);
         Rule(vec![
             Statement::Is(Field::IpDestination, Value::Address(NAME_SERVER.into())),
@@ -146,7 +146,7 @@ fn dns_table(udp_port: u16, tcp_port: u16) -> Table {
     };
     let mut table = Table::new(Family::Ip, DNS_TABLE);
     let base = Base::new(ChainKind::Nat, Hook::Output, priority::DSTNAT);
-    table.chains.push(Chain::base("queries", base, vec![lead(UDP, udp_port), lead(TCP, tcp_port)]));
+    table.chains.push(Chain::base("queries", base, vec![redirect(UDP, udp_port), redirect(TCP, tcp_port)]));
     table
 }
 

@@ -80,10 +80,10 @@ impl Uplink {
     }
 
     async fn free_pair(&self, host: &Links, from_end: bool) -> Result<(Ipv4Addr, Ipv4Addr)> {
-        let mut taken = BTreeSet::new();
+        let mut used = BTreeSet::new();
         for link in host.list().await? {
             if is_uplink(&link.name) {
-                taken.extend(link_addresses(host, &link.name).await?);
+                used.extend(link_addresses(host, &link.name).await?);
             }
         }
         let pairs = 1_u32 << (31 - u32::from(POOL_PREFIX_LEN));
@@ -91,7 +91,7 @@ impl Uplink {
         (0..pairs)
             .map(|pair| if from_end { pairs - 1 - pair } else { pair })
             .map(|pair| (address(pair * 2), address(pair * 2 + 1)))
-            .find(|pair| !taken.contains(pair))
+            .find(|pair| !used.contains(pair))
             .ok_or_else(|| -> Error {
                 error_context("find free addresses for an uplink", &self.host)(
                     std::io::ErrorKind::AddrInUse.into(),
@@ -116,10 +116,10 @@ async fn link_addresses(host: &Links, name: &str) -> Result<Option<(Ipv4Addr, Ip
     }))
 }
 
-pub(crate) fn masquerade_table(name: &str, which: Statement) -> Table {
+pub(crate) fn masquerade_table(name: &str, condition: Statement) -> Table {
     let mut table = Table::new(Family::Ip, name);
     let base = Base::new(ChainKind::Nat, Hook::Postrouting, priority::SRCNAT);
     // The chain name must not be an nft keyword, or a saved ruleset could not be loaded again.
-    table.chains.push(Chain::base("outbound", base, vec![Rule(vec![which, Statement::Masquerade])]));
+    table.chains.push(Chain::base("outbound", base, vec![Rule(vec![condition, Statement::Masquerade])]));
     table
 }

@@ -30,22 +30,22 @@ pub(super) fn add(table: &mut Table, vip: &Vip) -> Vec<Rule> {
                 }
             }
             // Each container port takes its share of the connections that the earlier rules have left.
-            let mut left: u32 = groups.values().map(|tasks| tasks.len() as u32).sum();
+            let mut remaining: u32 = groups.values().map(|tasks| tasks.len() as u32).sum();
             for (target, tasks) in groups {
                 let count = tasks.len() as u32;
                 let mut rule = vec![
                     Statement::Is(Field::Protocol, Value::Byte(protocol_number(protocol))),
                     Statement::Is(Field::DestinationPort, Value::Port(port)),
                 ];
-                if count < left {
+                if count < remaining {
                     let name = format!("share-{}-{protocol}-{port}-{target}", vip.address);
                     let elements = Elements::Keys((0..count).map(|it| vec![Value::Number(it)]).collect());
                     table.sets.push(Set { name: name.clone(), key: vec![Field::Mark], elements });
-                    rule.push(Statement::PickIn(pick, left, name));
+                    rule.push(Statement::PickIn(pick, remaining, name));
                 }
                 rule.push(Statement::Dnat(Target::Of(pick, targets(&tasks), Some(target))));
                 rules.push(Rule(rule));
-                left -= count;
+                remaining -= count;
             }
         }
         rules.push(refuse_rule());

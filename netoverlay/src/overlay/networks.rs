@@ -96,11 +96,11 @@ impl Connect for Networks {
     fn sockets(
         &self,
         network: NetworkId,
-        own: Ipv4Addr,
+        gateway_address: Ipv4Addr,
         count: usize,
     ) -> io::Result<Vec<std::net::TcpStream>> {
         let network = self.get(network).ok_or_else(|| io::Error::from(io::ErrorKind::NetworkUnreachable))?;
-        network.gateway_sockets(own, count)
+        network.gateway_sockets(gateway_address, count)
     }
 }
 

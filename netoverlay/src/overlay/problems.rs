@@ -104,23 +104,27 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub fn problems(&mut self, seen: &Observation, now: Instant) -> Vec<Problem> {
-        let mut problems = self.path_problems(seen, now);
-        let unreachable =
-            seen.peers.iter().filter(|peer| peer.suspect && peer.unacknowledged_for >= UNREACHABLE_AFTER);
-        problems.extend(unreachable.map(|peer| unreachable_peer(peer, seen.listen, &seen.host.firewall)));
-        if !Arc::ptr_eq(&self.verdicts.0, &seen.host.firewall) {
-            self.verdicts = (seen.host.firewall.clone(), PortVerdicts::new());
+    pub fn problems(&mut self, observation: &Observation, now: Instant) -> Vec<Problem> {
+        let mut problems = self.path_problems(observation, now);
+        let unreachable = observation
+            .peers
+            .iter()
+            .filter(|peer| peer.suspect && peer.unacknowledged_for >= UNREACHABLE_AFTER);
+        problems.extend(
+            unreachable.map(|peer| unreachable_peer(peer, observation.listen, &observation.host.firewall)),
+        );
+        if !Arc::ptr_eq(&self.verdicts.0, &observation.host.firewall) {
+            self.verdicts = (observation.host.firewall.clone(), PortVerdicts::new());
         }
-        problems.extend(port_problems(seen, &mut self.verdicts.1));
-        problems.extend(egress_problem(&seen.host));
-        problems.extend(seen.networks.iter().map(|(network, error)| Problem {
+        problems.extend(port_problems(observation, &mut self.verdicts.1));
+        problems.extend(egress_problem(&observation.host));
+        problems.extend(observation.networks.iter().map(|(network, error)| Problem {
             kind: ProblemKind::Network { network: *network },
             message: format!("network {network} could not be set up: {error}"),
             fix: "run `rswarm doctor` to check the kernel's features".into(),
         }));
-        if seen.restarts > self.restarts.map_or(0, |(count, _)| count) {
-            self.restarts = Some((seen.restarts, now));
+        if observation.restarts > self.restarts.map_or(0, |(count, _)| count) {
+            self.restarts = Some((observation.restarts, now));
         }
         if self.restarts.is_some_and(|(_, at)| now.saturating_duration_since(at) < RESTART_REPORTED_FOR) {
             problems.push(Problem {
@@ -133,10 +137,10 @@ impl Monitor {
         problems
     }
 
-    fn path_problems(&mut self, seen: &Observation, now: Instant) -> Vec<Problem> {
-        let mtu = seen.table.networks.iter().map(|network| network.mtu).max().unwrap_or(0);
+    fn path_problems(&mut self, observation: &Observation, now: Instant) -> Vec<Problem> {
+        let mtu = observation.table.networks.iter().map(|network| network.mtu).max().unwrap_or(0);
         let (mut before, mut problems) = (std::mem::take(&mut self.paths), Vec::new());
-        for peer in seen.peers.iter().filter(|peer| peer.connected && !peer.suspect) {
+        for peer in observation.peers.iter().filter(|peer| peer.connected && !peer.suspect) {
             let is_mtu_too_small = peer.packet_max.is_some_and(|max| max < mtu);
             let sample = Sample { sent: peer.packets_sent, lost: peer.packets_lost, is_mtu_too_small };
             let mut path = before.remove(&peer.node).unwrap_or_else(|| PathHealth::new(sample, now));
@@ -189,10 +193,10 @@ fn unreachable_peer(peer: &PeerStatus, listen: SocketAddr, firewall: &Firewall) 
     Problem { kind: ProblemKind::PeerUnreachable { peer: peer.node.clone() }, message, fix }
 }
 
-fn port_problems(seen: &Observation, verdicts: &mut PortVerdicts) -> impl Iterator<Item = Problem> {
-    seen.table.ports.iter().filter_map(|published| {
+fn port_problems(observation: &Observation, verdicts: &mut PortVerdicts) -> impl Iterator<Item = Problem> {
+    observation.table.ports.iter().filter_map(|published| {
         let (protocol, port, service) = (published.protocol, published.port, published.service.to_string());
-        Some(match seen.ports.get(&(protocol, port))? {
+        Some(match observation.ports.get(&(protocol, port))? {
             PortState::Failed(message) => Problem {
                 message: message.clone(),
                 fix: format!(
@@ -203,7 +207,7 @@ fn port_problems(seen: &Observation, verdicts: &mut PortVerdicts) -> impl Iterat
             // Skip a port bound to one address: the firewall often has different rules for that interface.
             PortState::Open if published.host_ip.is_some() => return None,
             PortState::Open => {
-                let evaluate = || seen.host.firewall.blocks_port(protocol, port, None, None);
+                let evaluate = || observation.host.firewall.blocks_port(protocol, port, None, None);
  let blocked = verdicts.entry((protocol, port)).or_insert_with(evaluate).clone()?;
                 Problem {
                     message: format!("{} blocks port {port}/{protocol} of service {service}", blocked.blocked_by),

@@ -249,10 +249,11 @@ impl Reconciler {
             return;
         }
         let endpoints = self.desired.endpoints.iter().filter(|endpoint| endpoint.node == self.node);
-        let own: BTreeSet<_> = endpoints.map(|endpoint| (endpoint.network, endpoint.address)).collect();
-        let is_over = |entry| !own.contains(entry) && !self.released_addresses.contains(entry);
-        let over = self.retired.iter().filter(|(_, addresses)| addresses.iter().all(is_over));
-        for name in over.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+        let local_addresses: BTreeSet<_> =
+            endpoints.map(|endpoint| (endpoint.network, endpoint.address)).collect();
+        let is_over = |entry| !local_addresses.contains(entry) && !self.released_addresses.contains(entry);
+        let expired = self.retired.iter().filter(|(_, addresses)| addresses.iter().all(is_over));
+        for name in expired.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             if let Err(error) = self.remove_sandbox(&name).await {
                 tracing::warn!(
                     sandbox = name,
@@ -327,7 +328,7 @@ impl Reconciler {
 
     /// Attaches the containers that belong to this network.
     async fn attach_all(&self, id: NetworkId, network: &network::Network) -> Result<(), Error> {
-        let mut all = Ok(());
+        let mut result = Ok(());
         for (name, attached) in &self.sandboxes {
             let addresses = attached.networks.iter().zip(0..);
             for (_, number) in addresses.filter(|((network, _), _)| *network == id) {
@@ -339,10 +340,10 @@ impl Reconciler {
                         Err(error) => Err(error),
                     };
                 // A broken container must not keep the others off the network.
-                all = all.and(attached);
+                result = result.and(attached);
             }
         }
-        Ok(all?)
+        Ok(result?)
     }
 
     async fn handle(&mut self, event: peer::Event) {
@@ -422,8 +423,8 @@ impl Reconciler {
         let endpoints = view.table.endpoints.iter();
         let address_nodes: AddressNodes<'_> =
             endpoints.map(|endpoint| ((endpoint.network, endpoint.address), &endpoint.node)).collect();
-        let of = |id: NetworkId| (id, backends(&view, &address_nodes, &self.node, id));
-        let mut rendered = self.networks.ids().into_iter().map(of).collect();
+        let backends_of = |id: NetworkId| (id, backends(&view, &address_nodes, &self.node, id));
+        let mut rendered = self.networks.ids().into_iter().map(backends_of).collect();
         self.keep_draining(&view, &address_nodes, &mut rendered);
         for (id, backends) in rendered {
             let Some(network) = self.networks.get(id) else { continue };
@@ -453,9 +454,9 @@ impl Reconciler {
     ) {
         let vips = rendered.iter().flat_map(|(id, backends)| backends.vips.iter().map(|vip| (*id, vip)));
         let tasks = vips.map(|(id, vip)| {
-            let known = |task: &Ipv4Addr| (*task, address_nodes.get(&(id, *task)).copied().cloned());
+            let with_node = |task: &Ipv4Addr| (*task, address_nodes.get(&(id, *task)).copied().cloned());
             let tasks: Tasks =
-                vip.backends.iter().chain(&vip.draining).chain(&vip.closed).map(known).collect();
+                vip.backends.iter().chain(&vip.draining).chain(&vip.closed).map(with_node).collect();
             ((id, vip.address), tasks)
         });
         let vips = rendered.iter().flat_map(|(id, backends)| backends.vips.iter().map(|vip| (*id, vip)));
@@ -543,16 +544,20 @@ fn backends(view: &View, address_nodes: &AddressNodes<'_>, node: &NodeId, networ
         let (serving, leaving) = (members(&service.backends), members(&service.draining));
         let backends = set(balance::usable_backends(&serving, &view.suspects, node_of));
         let draining = set(balance::responsive_backends(&leaving, &view.suspects, node_of));
-        let all = set([serving, leaving].concat());
+        let all_backends = set([serving, leaving].concat());
         let own_ports = |task: &Ipv4Addr| {
-            let own = service.subset_of(*task)?.named.get(name?).filter(|own| Some(*own) != ports)?;
-            Some((*task, own.clone()))
+            let subset_ports = service
+                .subset_of(*task)?
+                .named
+                .get(name?)
+                .filter(|subset_ports| Some(*subset_ports) != ports)?;
+            Some((*task, subset_ports.clone()))
         };
         Vip {
             address,
-            task_ports: all.iter().filter_map(own_ports).collect(),
+            task_ports: all_backends.iter().filter_map(own_ports).collect(),
             // An unresponsive node may only be stalled: established connections wait for it, as they do elsewhere.
-            closed: &(&all - &backends) - &draining,
+            closed: &(&all_backends - &backends) - &draining,
             backends,
             draining,
             affinity: service.client_affinity,

@@ -304,11 +304,11 @@ impl Mesh {
     /// Waits until all packets already sent to `node` have arrived, along with their immediate replies. Returns `false`
     /// if there is no connection or it closes. The caller must apply a timeout, because older versions never respond.
     pub async fn flush_barrier(&self, node: &NodeId) -> bool {
-        let (reply, mut back) = mpsc::channel(1);
+        let (reply, mut response) = mpsc::channel(1);
         loop {
             self.0.wake.send(Command::Barrier(node.clone(), reply.clone()));
             // Earlier barriers may still be acknowledged.
-            if let Ok(acknowledged) = tokio::time::timeout(BARRIER_RETRY_INTERVAL, back.recv()).await {
+            if let Ok(acknowledged) = tokio::time::timeout(BARRIER_RETRY_INTERVAL, response.recv()).await {
                 return acknowledged.unwrap_or(false);
             }
         }

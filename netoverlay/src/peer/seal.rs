@@ -193,9 +193,12 @@ impl PacketKeys {
     pub fn add(&mut self, key: Key, offer: KeyOffer, now: Instant) -> Option<u32> {
         let unused = self.opening_keys.last().is_some_and(|newest| newest.window.next() == 0);
         // Never evict the key that is in use.
-        let over = if unused { self.opening_keys.len() - 1 } else { 0 };
-        let dropped =
-            if self.opening_keys.len() > 1 { Some(self.opening_keys.remove(over).offer.index) } else { None };
+        let evict_index = if unused { self.opening_keys.len() - 1 } else { 0 };
+        let dropped = if self.opening_keys.len() > 1 {
+            Some(self.opening_keys.remove(evict_index).offer.index)
+        } else {
+            None
+        };
         self.opening_keys.push(OpeningKey {
             offer,
             key,
@@ -216,7 +219,8 @@ impl PacketKeys {
     }
 
     fn is_newer(&self, offer: &KeyOffer) -> bool {
-        self.last_accepted_offer.is_none_or(|taken| (1..1 << 31).contains(&offer.index.wrapping_sub(taken)))
+        self.last_accepted_offer
+            .is_none_or(|accepted| (1..1 << 31).contains(&offer.index.wrapping_sub(accepted)))
     }
 
     /// Like [`PacketKeys::take_offer`], with a function that derives the key.
@@ -286,18 +290,18 @@ impl PacketKeys {
         datagram: &mut [u8],
         now: Instant,
     ) -> Option<DecryptedPacket> {
-        let at = self.opening_keys.iter().rposition(|opening| opening.offer.index == index)?;
+        let at = self.opening_keys.iter().rposition(|opening_key| opening_key.offer.index == index)?;
         let is_newest = at + 1 == self.opening_keys.len();
-        let opening = &mut self.opening_keys[at];
-        if !opening.window.is_fresh(number) {
+        let opening_key = &mut self.opening_keys[at];
+        if !opening_key.window.is_fresh(number) {
             return None;
         }
         let (head, rest) = datagram.split_at_mut_checked(SEALED_HEADER_LEN)?;
         let (body, tag) = rest.split_last_chunk_mut()?;
-        opening.key.cipher(number).decrypt_in_place(body, tag, head).ok()?;
+        opening_key.key.cipher(number).decrypt_in_place(body, tag, head).ok()?;
         let length = body.len();
-        let first = opening.window.next() == 0;
-        opening.window.take(number).then_some(())?;
+        let first = opening_key.window.next() == 0;
+        opening_key.window.take(number).then_some(())?;
         self.decrypted_count += 1;
         self.needs_offer |= !is_newest;
         if is_newest && first {
@@ -321,8 +325,8 @@ impl PacketKeys {
         if !self.needs_offer && !old {
             return None;
         }
-        let pause = OFFER_RETRY_DELAY * (1 << self.offer_count.saturating_sub(1).min(OFFER_BACKOFF_STEPS));
-        if self.offered_at.is_some_and(|last| now.duration_since(last) < pause) {
+        let delay = OFFER_RETRY_DELAY * (1 << self.offer_count.saturating_sub(1).min(OFFER_BACKOFF_STEPS));
+        if self.offered_at.is_some_and(|last| now.duration_since(last) < delay) {
             return None;
         }
         self.needs_offer = false;
@@ -335,17 +339,15 @@ impl PacketKeys {
 
     /// Removes an expired key; returns its number.
     pub fn remove_expired_key(&mut self, now: Instant) -> Option<u32> {
-        let over = self
-            .opening_keys
-            .iter()
-            .position(|opening| opening.expires_at.is_some_and(|until| until <= now))?;
-        Some(self.opening_keys.remove(over).offer.index)
+        let expired =
+            self.opening_keys.iter().position(|key| key.expires_at.is_some_and(|until| until <= now))?;
+        Some(self.opening_keys.remove(expired).offer.index)
     }
 
     /// Permanently discards all keys; returns the numbers of the offered ones.
     pub fn clear(&mut self) -> impl Iterator<Item = u32> {
         self.sealing_key = None;
-        self.opening_keys.drain(..).map(|opening| opening.offer.index)
+        self.opening_keys.drain(..).map(|key| key.offer.index)
     }
 }
 

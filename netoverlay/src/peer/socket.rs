@@ -67,12 +67,12 @@ impl Udp {
 
     fn bind_exactly(address: SocketAddr) -> io::Result<Self> {
         let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
-        for (forced, plain) in
+        for (forced, fallback) in
             [(libc::SO_RCVBUFFORCE, libc::SO_RCVBUF), (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)]
         {
             if set(&socket, libc::SOL_SOCKET, forced, BUFFER_BYTES).is_err() {
                 // Without `CAP_NET_ADMIN`, the kernel caps the size at the system limit.
-                set(&socket, libc::SOL_SOCKET, plain, BUFFER_BYTES)?;
+                set(&socket, libc::SOL_SOCKET, fallback, BUFFER_BYTES)?;
             }
         }
         // QUIC probes the path MTU; the kernel must neither fragment nor trust a forged ICMP error.

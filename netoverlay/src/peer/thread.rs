@@ -197,10 +197,10 @@ impl Driver {
             };
             self.sleep(alarm).map_err(Failure::Poll)?;
             now = Instant::now();
-            if let Some(late) = alarm.and_then(|alarm| now.checked_duration_since(alarm))
-                && late > STALL_THRESHOLD
+            if let Some(lateness) = alarm.and_then(|alarm| now.checked_duration_since(alarm))
+                && lateness > STALL_THRESHOLD
             {
-                (0..self.peers.len()).for_each(|slot| self.handle_input(slot, Input::Paused(late), now));
+                (0..self.peers.len()).for_each(|slot| self.handle_input(slot, Input::Paused(lateness), now));
             }
             if !self.run_iteration(now) {
                 return Ok(());
@@ -243,7 +243,7 @@ impl Driver {
     /// When to wake even if nothing arrives.
     fn next_deadline(&mut self) -> Option<Instant> {
         let mut alarm = self.stop_deadline;
-        let mut at = |when: Option<Instant>| alarm = alarm.into_iter().chain(when).min();
+        let mut at = |deadline: Option<Instant>| alarm = alarm.into_iter().chain(deadline).min();
         for link in self.links.values_mut() {
             at(link.connection.next_timeout());
         }
@@ -255,10 +255,10 @@ impl Driver {
 
     fn sleep(&mut self, alarm: Option<Instant>) -> rustix::io::Result<()> {
         let timeout = alarm.map(|alarm| {
-            let pause = alarm.saturating_duration_since(Instant::now());
+            let delay = alarm.saturating_duration_since(Instant::now());
             Timespec {
-                tv_sec: i64::try_from(pause.as_secs()).unwrap_or(i64::MAX),
-                tv_nsec: i64::from(pause.subsec_nanos()),
+                tv_sec: i64::try_from(delay.as_secs()).unwrap_or(i64::MAX),
+                tv_nsec: i64::from(delay.subsec_nanos()),
             }
         });
         let mut fds = vec![PollFd::new(&self.socket, PollFlags::IN), PollFd::new(&*self.wake, PollFlags::IN)];
@@ -390,10 +390,10 @@ impl Driver {
                 #[cfg(test)]
                 restart::inject_panic(restart::FROM_CONTAINER, &buffer[..length]);
                 // The packet exceeds the path MTU, so its sender gets an ICMP error.
-                if let Some(fits) = self.send(network, &buffer[..length], now)
+                if let Some(packet_max) = self.send(network, &buffer[..length], now)
                     && let Some(gateway) = self.routes.gateway(network)
                     && let Some(report) =
-                        too_big::build_icmp_error(&buffer[VIRTIO_HEADER_LEN..length], gateway, fits)
+                        too_big::build_icmp_error(&buffer[VIRTIO_HEADER_LEN..length], gateway, packet_max)
                     && let Some(device) = self.devices.get(&network)
                 {
                     self.write(network, device, &[0; VIRTIO_HEADER_LEN], &[&report]);
@@ -445,7 +445,7 @@ impl Driver {
         }
         if link.connection.is_drained() {
             self.links.remove(&handle);
-            self.keys.retain(|_, whose| *whose != handle);
+            self.keys.retain(|_, owner| *owner != handle);
             self.barriers.remove_connection(handle);
             // QUIC reuses the handle, and does not emit an event for every close.
             self.report_closed(handle, Fault::Transport("the connection was closed".into()), now);

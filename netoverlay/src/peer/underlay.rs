@@ -61,11 +61,13 @@ impl Underlay {
 async fn link_mtu(address: IpAddr) -> Option<u32> {
     let links = nix::ifaddrs::getifaddrs().ok()?;
     let link = links.into_iter().find(|link| {
-        let its = link.address.as_ref().and_then(|its| {
-            let v4 = its.as_sockaddr_in().map(|its| SocketAddr::V4((*its).into()));
-            v4.or_else(|| its.as_sockaddr_in6().map(|its| SocketAddr::V6((*its).into())))
+        let link_address = link.address.as_ref().and_then(|link_address| {
+            let v4 = link_address.as_sockaddr_in().map(|link_address| SocketAddr::V4((*link_address).into()));
+            v4.or_else(|| {
+                link_address.as_sockaddr_in6().map(|link_address| SocketAddr::V6((*link_address).into()))
+            })
         });
-        its.is_some_and(|its| its.ip() == address)
+        link_address.is_some_and(|link_address| link_address.ip() == address)
     })?;
     // An address may have a label, which begins with the link's name.
     let name = link.interface_name.split(':').next()?;

@@ -24,7 +24,7 @@ pub(super) async fn query_upstreams(
     query: &[u8],
     transport: Transport,
 ) -> Option<Vec<u8>> {
-    let mut refusal = None;
+    let mut rejection = None;
     for server in servers {
         let requested = async {
             match transport {
@@ -35,14 +35,14 @@ pub(super) async fn query_upstreams(
         match timeout(QUERY_TIMEOUT, requested).await {
             Ok(Ok(reply)) if is_rejection(&reply) => {
                 tracing::debug!(%server, "upstream DNS server rejected the query");
-                refusal.get_or_insert(reply);
+                rejection.get_or_insert(reply);
             }
             Ok(Ok(reply)) => return Some(reply),
             Ok(Err(error)) => tracing::debug!(%server, %error, "upstream DNS server failed"),
             Err(_) => tracing::debug!(%server, "upstream DNS server timed out"),
         }
     }
-    refusal
+    rejection
 }
 
 /// Whether the reply is SERVFAIL, NOTIMP or REFUSED. A normal resolver would then try its next server, but a container

@@ -46,7 +46,7 @@ pub fn pages() -> Vec<(String, String)> {
 
 /// The code in a page.
 pub fn extract(page: &str, text: &str) -> Vec<Code> {
-    let mut found = Vec::new();
+    let mut snippets = Vec::new();
     let mut language: Option<&str> = None;
     // The start of a command that continues on the next line.
     let mut continued = String::new();
@@ -61,13 +61,13 @@ pub fn extract(page: &str, text: &str) -> Vec<Code> {
         } else if let Some(line) = script(language, line, !continued.is_empty()) {
             match line.strip_suffix('\\') {
                 Some(beginning) => continued.push_str(beginning),
-                None => found.push(code(&(std::mem::take(&mut continued) + line), true)),
+                None => snippets.push(code(&(std::mem::take(&mut continued) + line), true)),
             }
         } else {
-            found.extend(line.split('`').skip(1).step_by(2).map(|span| code(span, false)));
+            snippets.extend(line.split('`').skip(1).step_by(2).map(|span| code(span, false)));
         }
     }
-    found
+    snippets
 }
 
 /// The part of a line that a reader types: all of it in a script, and what follows the prompt in a transcript.

@@ -142,8 +142,8 @@ impl CliDefinition {
                 continue;
             };
             if words.len() > 1 && self.root.find_subcommand(first).is_some() {
-                let whole: Vec<&str> = std::iter::once("rswarm").chain(words).collect();
-                errors.extend(self.parse_error(&whole, false));
+                let argv: Vec<&str> = std::iter::once("rswarm").chain(words).collect();
+                errors.extend(self.parse_error(&argv, false));
             } else if first.starts_with("--") && *first != "--" || self.commands.contains(*first) {
                 errors.extend(self.unknown_options(words.into_iter()));
             }
@@ -152,12 +152,12 @@ impl CliDefinition {
     }
 
     /// The reason why the CLI rejects a command.
-    fn parse_error(&self, words: &[&str], is_script: bool) -> Option<String> {
-        if words.len() == 1 {
+    fn parse_error(&self, args: &[&str], is_script: bool) -> Option<String> {
+        if args.len() == 1 {
             return None;
         }
-        let words = expand_alias(&self.root, words.iter().map(Into::into).collect());
-        let error = self.root.clone().try_get_matches_from(words).err()?;
+        let args = expand_alias(&self.root, args.iter().map(Into::into).collect());
+        let error = self.root.clone().try_get_matches_from(args).err()?;
         match error.kind() {
             ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => return None,
             ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand => {}

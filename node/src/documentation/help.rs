@@ -34,8 +34,8 @@ fn examples_parse_and_appear_in_the_help_of_their_command() {
             assert!(errors.is_empty(), "{line}: {errors:?}");
             assert!(line.contains(&format!("rswarm {path}")), "`{line}` is an example of `{path}`");
         }
-        let words = ["rswarm"].into_iter().chain(path.split_whitespace()).chain(["--help"]);
-        let help = parse::<Cli>(words.map(OsString::from)).expect_err("help").to_string();
+        let args = ["rswarm"].into_iter().chain(path.split_whitespace()).chain(["--help"]);
+        let help = parse::<Cli>(args.map(OsString::from)).expect_err("help").to_string();
         assert!(help.contains(lines[0]), "{path}: {help}");
     }
 }

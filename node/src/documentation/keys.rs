@@ -37,23 +37,23 @@ fn the_documentation_names_only_keys_that_exist() {
 fn keys_are_found_in_templates_and_tables() {
     let page = "`{{range .A.B}}{{.C}}{{end}}` `D`\n\n| x | keys |\n|---|---|\n| y | E.{F,[G]} or H…, with `--i` |\n\nJ\n\
                 `ls --format json` has `Kind` and `K`";
-    let found = keys_in_page(page);
-    assert_eq!(found, [(1, "A"), (1, "B"), (1, "C"), (5, "E"), (5, "F"), (5, "G"), (5, "H…"), (8, "Kind")]);
+    let keys = keys_in_page(page);
+    assert_eq!(keys, [(1, "A"), (1, "B"), (1, "C"), (5, "E"), (5, "F"), (5, "G"), (5, "H…"), (8, "Kind")]);
 }
 
 /// The strings in the source code that could be keys.
 fn keys_in_sources() -> BTreeSet<String> {
-    let mut known = BTreeSet::new();
+    let mut keys = BTreeSet::new();
     for path in SOURCES.iter().flat_map(|folder| code::files(&code::root().join(folder), "rs")) {
         let source = fs::read_to_string(path).expect("a source");
         let without_tests = source.split("mod tests {").next().unwrap_or_default();
         // Splitting at dots also finds template placeholders such as `.Task.Slot`.
         let texts = without_tests.split('"').flat_map(|text| text.split('.'));
-        known.extend(
+        keys.extend(
             texts.filter(|text| !text.is_empty() && text.chars().all(is_key_char)).map(str::to_owned),
         );
     }
-    known
+    keys
 }
 
 fn is_key_char(c: char) -> bool {

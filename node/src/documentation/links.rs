@@ -46,7 +46,7 @@ fn links(page: &str) -> impl Iterator<Item = &str> {
 fn anchors(page: &str) -> impl Iterator<Item = String> {
     let prose = page.split("```").step_by(2).flat_map(str::lines);
     prose.filter(|line| line.starts_with('#')).map(|heading| {
-        let words = heading.trim_start_matches(['#', ' ']).to_lowercase().replace(' ', "-");
-        words.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
+        let slug = heading.trim_start_matches(['#', ' ']).to_lowercase().replace(' ', "-");
+        slug.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
     })
 }

@@ -76,12 +76,12 @@ impl BackupKey {
             kdf.passes,
             kdf.lanes
         );
-        let cannot = |error: argon2::Error| anyhow::anyhow!("the passphrase cannot be used: {error}");
-        let params = Params::new(kdf.memory_kib, kdf.passes, kdf.lanes, Some(32)).map_err(cannot)?;
+        let to_error = |error: argon2::Error| anyhow::anyhow!("the passphrase cannot be used: {error}");
+        let params = Params::new(kdf.memory_kib, kdf.passes, kdf.lanes, Some(32)).map_err(to_error)?;
         let mut key = [0; 32];
         Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
             .hash_password_into(passphrase, &kdf.salt, &mut key)
-            .map_err(cannot)?;
+            .map_err(to_error)?;
         Ok(Self(key))
     }
 

@@ -96,12 +96,12 @@ impl Preamble {
     pub fn read(from: &mut dyn Read) -> Result<Self> {
         let mut from = CountingReader { reader: from, offset: 0 };
         let mut bytes = vec![0; MAGIC.len() + 4];
-        let begun = from.fill(&mut bytes[..MAGIC.len()]);
+        let magic_result = from.fill(&mut bytes[..MAGIC.len()]);
         anyhow::ensure!(bytes.starts_with(MAGIC), InvalidBackup::Foreign);
-        begun?;
+        magic_result?;
         from.fill(&mut bytes[MAGIC.len()..])?;
         let length = u32::from_le_bytes(bytes[MAGIC.len()..].try_into().expect("four bytes")) as usize;
-        let damaged = |at: usize, what: &str| InvalidBackup::Damaged { at: at as u64, what: what.into() };
+        let damaged = |at: usize, reason: &str| InvalidBackup::Damaged { at: at as u64, what: reason.into() };
         anyhow::ensure!(length <= HEADER_BYTES_MAX, damaged(MAGIC.len(), "invalid header length"));
         let start = bytes.len();
         bytes.resize(start + length + CHECKSUM_BYTES, 0);
@@ -129,8 +129,8 @@ fn key_check_value(key: &BackupKey, salt: &[u8]) -> Vec<u8> {
 /// Whether `version` is newer than this binary's. A version that cannot be parsed is treated as newer.
 fn is_newer_version(version: &str) -> bool {
     let parts = |text: &str| -> Option<[u64; 3]> {
-        let plain = text.split(['-', '+']).next()?;
-        let parts: Vec<u64> = plain.split('.').map(|part| part.parse().ok()).collect::<Option<_>>()?;
+        let version_core = text.split(['-', '+']).next()?;
+        let parts: Vec<u64> = version_core.split('.').map(|part| part.parse().ok()).collect::<Option<_>>()?;
         parts.try_into().ok()
     };
     match (parts(version), parts(VERSION)) {
@@ -271,7 +271,7 @@ struct ChunkDecryptor<'a> {
 impl ChunkDecryptor<'_> {
     fn read_chunk(&mut self) -> io::Result<()> {
         let at = self.reader.offset;
-        let damaged = |what: &str| InvalidBackup::Damaged { at, what: what.into() };
+        let damaged = |reason: &str| InvalidBackup::Damaged { at, what: reason.into() };
         let mut length = [0; 4];
         self.reader.fill(&mut length)?;
         let length = u32::from_le_bytes(length);
@@ -282,20 +282,20 @@ impl ChunkDecryptor<'_> {
         self.chunk.resize(length, 0);
         self.reader.fill(&mut self.chunk)?;
         let opened = self.key.open_in_place(nonce(self.count), Aad::from([last.into()]), &mut self.chunk);
-        let plain = opened.map_err(|_| damaged("a chunk failed authentication"))?.len();
-        (self.plaintext_range, self.ended) = (0..plain, last);
+        let plaintext_len = opened.map_err(|_| damaged("a chunk failed authentication"))?.len();
+        (self.plaintext_range, self.ended) = (0..plaintext_len, last);
         self.count += 1;
         Ok(())
     }
 
     /// Checks that nothing follows the state.
     fn finish(&mut self) -> Result<()> {
-        let what = "unexpected data after the state";
+        let reason = "unexpected data after the state";
         let at = self.reader.offset;
-        let over = InvalidBackup::Damaged { at, what: what.into() };
-        anyhow::ensure!(self.read(&mut [0])? == 0, over);
-        let more = self.reader.reader.read(&mut [0]).context("cannot read the backup")?;
-        anyhow::ensure!(more == 0, over);
+        let trailing_error = InvalidBackup::Damaged { at, what: reason.into() };
+        anyhow::ensure!(self.read(&mut [0])? == 0, trailing_error);
+        let extra_bytes = self.reader.reader.read(&mut [0]).context("cannot read the backup")?;
+        anyhow::ensure!(extra_bytes == 0, trailing_error);
         Ok(())
     }
 

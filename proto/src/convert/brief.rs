@@ -84,13 +84,13 @@ pub fn service_bytes(service: &pb::Service) -> Vec<u8> {
 /// of the same service and version.
 pub fn brief_tasks<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> Vec<pb::Task> {
     let mut sent: BTreeMap<(ServiceId, u64), &'a Arc<TaskSpec>> = BTreeMap::new();
-    let brief = |task: &'a Task| {
+    let to_brief = |task: &'a Task| {
         let last = sent.insert((task.service, task.spec_version), &task.spec);
         let is_sent = last.is_some_and(|last| Arc::ptr_eq(last, &task.spec) || *last == task.spec);
         let spec = if is_sent { None } else { task.spec.to_wire() };
         pb::Task { spec, ..without_spec_and_history(task) }
     };
-    tasks.into_iter().map(brief).collect()
+    tasks.into_iter().map(to_brief).collect()
 }
 
 /// The decoded tasks of a brief or full list. Tasks with identical specs share one allocation.
@@ -102,7 +102,7 @@ impl TryFrom<Vec<pb::Task>> for Tasks {
 
     fn try_from(wire: Vec<pb::Task>) -> Result<Self, Invalid> {
         let mut specs: BTreeMap<(ServiceId, u64), Arc<TaskSpec>> = BTreeMap::new();
-        let whole = |mut wire: pb::Task| {
+        let expand_task = |mut wire: pb::Task| {
             let service: ServiceId = field("service", wire.service.clone())?;
             let version = (service, wire.spec_version);
             if wire.spec.is_some() {
@@ -111,6 +111,6 @@ impl TryFrom<Vec<pb::Task>> for Tasks {
             let spec = required("spec", specs.get(&version))?.clone();
             decode_task(wire, spec)
         };
-        wire.into_iter().map(whole).collect::<Result<_, _>>().map(Self)
+        wire.into_iter().map(expand_task).collect::<Result<_, _>>().map(Self)
     }
 }

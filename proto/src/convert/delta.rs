@@ -33,7 +33,7 @@ pair!((ServiceId, ServiceAccess) = pb::TableService { id, .. });
 
 /// Encodes the delta of one part, in the form that is sent to all nodes.
 pub fn encode_part(chunk: &PartDelta) -> Bytes {
-    let what = match chunk {
+    let payload = match chunk {
         PartDelta::Nodes(delta) => pb::table_part::What::Nodes(delta.into()),
         PartDelta::Section(part, delta) => {
             let part = match part {
@@ -43,7 +43,7 @@ pub fn encode_part(chunk: &PartDelta) -> Bytes {
             pb::table_part::What::Section(pb::SectionDelta { part, ..delta.into() })
         }
     };
-    pb::TablePart { what: Some(what) }.encode_to_vec().into()
+    pb::TablePart { what: Some(payload) }.encode_to_vec().into()
 }
 
 /// Decodes all parts of a message, in order.
@@ -85,7 +85,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
                 service,
                 slot,
                 node,
-                traffic_state: standing,
+                traffic_state,
                 spec_version,
                 fails_startup_probe,
                 task,
@@ -101,7 +101,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
                 .entry((
                     service,
                     *vni,
-                    standing,
+                    traffic_state,
                     is_global,
                     spec_version,
                     fails_startup_probe,
@@ -113,7 +113,7 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
                     let group = pb::TableRows {
                         service: service.0,
                         vni: *vni,
-                        standing: standing.to_wire(),
+                        standing: traffic_state.to_wire(),
                         is_global,
                         spec_version,
                         fails_startup_probe,
@@ -132,16 +132,17 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TaskEntry)> {
     }
 
     fn from_wire(wire: Vec<pb::TableRows>) -> Result<Self, Invalid> {
-        let mut all = Self::new();
+        let mut decoded = Self::new();
         for (index, group) in wire.iter().enumerate() {
-            decode_rows(group, &mut all).map_err(|error| error.within_field(format_args!("[{index}]")))?;
+            decode_rows(group, &mut decoded)
+                .map_err(|error| error.within_field(format_args!("[{index}]")))?;
         }
-        Ok(all)
+        Ok(decoded)
     }
 }
 
 fn decode_rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)>) -> Result<(), Invalid> {
-    let standing = field("standing", group.standing)?;
+    let traffic_state = field("standing", group.standing)?;
     let exposed_port = field("exposed_port", group.exposed_port)?;
     let count = group.nodes.len();
     let (addresses, slots) =
@@ -173,7 +174,7 @@ fn decode_rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)
                 service,
                 slot,
                 node: *node,
-                traffic_state: standing,
+                traffic_state,
                 spec_version,
                 fails_startup_probe,
                 task,
@@ -189,12 +190,12 @@ fn decode_rows(group: &pb::TableRows, rows: &mut Vec<(NetworkAddress, TaskEntry)
 impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TrafficState)> {
     fn to_wire(&self) -> Vec<pb::TableRows> {
         let mut groups: BTreeMap<(u32, TrafficState), Vec<Ipv4Addr>> = BTreeMap::new();
-        for ((vni, address), standing) in self {
-            groups.entry((*vni, *standing)).or_default().push(*address);
+        for ((vni, address), traffic_state) in self {
+            groups.entry((*vni, *traffic_state)).or_default().push(*address);
         }
-        let group = |((vni, standing), addresses): ((u32, TrafficState), Vec<_>)| pb::TableRows {
+        let group = |((vni, traffic_state), addresses): ((u32, TrafficState), Vec<_>)| pb::TableRows {
             vni,
-            standing: standing.to_wire(),
+            standing: traffic_state.to_wire(),
             address_steps: address_steps(&addresses),
             ..pb::TableRows::default()
         };
@@ -202,13 +203,13 @@ impl OnWire<Vec<pb::TableRows>> for Vec<(NetworkAddress, TrafficState)> {
     }
 
     fn from_wire(wire: Vec<pb::TableRows>) -> Result<Self, Invalid> {
-        let mut all = Self::new();
+        let mut decoded = Self::new();
         for (index, group) in wire.iter().enumerate() {
-            let standing: TrafficState = field("standing", group.standing)
+            let traffic_state: TrafficState = field("standing", group.standing)
                 .map_err(|error| error.within_field(format_args!("[{index}]")))?;
-            all.extend(network_addresses(group).map(|address| (address, standing)));
+            decoded.extend(network_addresses(group).map(|address| (address, traffic_state)));
         }
-        Ok(all)
+        Ok(decoded)
     }
 }
 

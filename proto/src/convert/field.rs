@@ -216,9 +216,9 @@ impl<K: OnWire<A> + Ord, V: OnWire<B>, A: Ord, B> OnWire<BTreeMap<A, B>> for BTr
 
 /// Decodes a list. An error's field path starts with the element's index.
 fn decode_list<M: OnWire<W>, W, C: FromIterator<M>>(wire: Vec<W>) -> Result<C, Invalid> {
-    let one =
+    let decode_item =
         |(index, wire)| M::from_wire(wire).map_err(|error| error.within_field(format_args!("[{index}]")));
-    wire.into_iter().enumerate().map(one).collect()
+    wire.into_iter().enumerate().map(decode_item).collect()
 }
 
 /// Decodes a list into a map, taking each key from its element.

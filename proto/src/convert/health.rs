@@ -57,13 +57,13 @@ impl OnWire<(Option<pb::Probe>, bool)> for HealthTest {
 /// Tasks stored before health checks were introduced have no health value.
 impl OnWire<i32> for Health {
     fn to_wire(&self) -> i32 {
-        let known = match self {
+        let health = match self {
             Self::Unchecked => pb::Health::Unchecked,
             Self::Starting => pb::Health::Starting,
             Self::Healthy => pb::Health::Healthy,
             Self::Unhealthy => pb::Health::Unhealthy,
         };
-        known.into()
+        health.into()
     }
 
     fn from_wire(wire: i32) -> Result<Self, Invalid> {

@@ -55,7 +55,7 @@ impl TryFrom<pb::Event> for Event {
 
     fn try_from(wire: pb::Event) -> Result<Self, Invalid> {
         let unknown =
-            |field, word: &str| Invalid::new(field, Problem::Malformed(format!("`{word}` is unknown")));
+            |field, value: &str| Invalid::new(field, Problem::Malformed(format!("`{value}` is unknown")));
         let subject = match wire.r#type.as_str() {
             "swarm" => Subject::Swarm,
             "cron" => Subject::CronJob,
@@ -96,13 +96,13 @@ impl From<Explanation> for pb::Explanation {
             summary,
             facts,
             waits,
-            node_rejections: refusals,
+            node_rejections,
             closest_node: nearest,
             placement: choice,
-            history: past,
+            history,
         } = explanation;
         let fact = |(name, text): (&str, String)| Fact { name: name.into(), text };
-        let refusal = |(reason, nodes)| FilterFailure { reason, nodes };
+        let to_failure = |(reason, nodes)| FilterFailure { reason, nodes };
         Self {
             r#type: String::new(),
             id,
@@ -110,10 +110,10 @@ impl From<Explanation> for pb::Explanation {
             summary,
             facts: facts.into_iter().map(fact).collect(),
             waits: waits.into_iter().map(Into::into).collect(),
-            refusals: refusals.into_iter().map(refusal).collect(),
+            refusals: node_rejections.into_iter().map(to_failure).collect(),
             nearest,
             choice: choice.map(Into::into),
-            past: past.into_iter().map(Into::into).collect(),
+            past: history.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -146,20 +146,16 @@ impl From<PlacementRank> for pb::explanation::Choice {
 }
 
 impl From<HistoryEntry> for pb::explanation::Past {
-    fn from(past: HistoryEntry) -> Self {
-        let HistoryEntry { at, index, subject, event: what, author: by, reason: why } = past;
+    fn from(entry: HistoryEntry) -> Self {
+        let HistoryEntry { at, index, subject, event: what, author: by, reason: why } = entry;
         Self { at_ms: at.0, index, whom: subject, what, by, why }
     }
 }
 
 impl From<&Headroom> for pb::Spare {
     fn from(spare: &Headroom) -> Self {
-        let Headroom {
-            intolerable_losses: losses,
-            examined_nodes: examined,
-            candidate_nodes: of,
-            pinned_tasks,
-        } = spare;
+        let Headroom { intolerable_losses: losses, examined_nodes: examined, candidate_nodes, pinned_tasks } =
+            spare;
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let short = |short: &Shortfall| pb::spare::Shortfall {
             service: short.name.clone(),
@@ -174,7 +170,7 @@ impl From<&Headroom> for pb::Spare {
         Self {
             losses: losses.iter().map(loss).collect(),
             examined: count(*examined),
-            of: count(*of),
+            of: count(*candidate_nodes),
             pinned_tasks: count(*pinned_tasks),
         }
     }
@@ -187,7 +183,7 @@ impl From<&DryRunOutcome> for pb::Rehearsal {
             changes,
             placements: places,
             peak_reservations: peaks,
-            min_duration: took,
+            min_duration,
             converges: settled,
         } = outcome;
         Self {
@@ -195,7 +191,7 @@ impl From<&DryRunOutcome> for pb::Rehearsal {
             changes: changes.to_wire(),
             places: places.to_wire(),
             peaks: peaks.to_wire(),
-            took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+            took_ms: u64::try_from(min_duration.as_millis()).unwrap_or(u64::MAX),
             settled: *settled,
             warnings: Vec::new(),
             index: 0,

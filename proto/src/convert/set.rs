@@ -10,12 +10,12 @@ choices! {
 
 impl From<&ObjectOutcome> for apply_set_response::Object {
     fn from(outcome: &ObjectOutcome) -> Self {
-        let ObjectOutcome { kind, name, id, change: done } = outcome;
+        let ObjectOutcome { kind, name, id, change } = outcome;
         Self {
             kind: (*kind).to_owned(),
             id: id.clone(),
             name: name.clone(),
-            done: done.to_wire(),
+            done: change.to_wire(),
             version: 0,
             revision: 0,
         }

@@ -83,12 +83,13 @@ nested! { NetworkTable = pb::NetworkTable; Backend = pb::Backend; }
 impl From<&NetworkTable> for pb::NetworkTable {
     fn from(table: &NetworkTable) -> Self {
         let NetworkTable { network, routes, services } = table;
-        let (with_vip, without): (Vec<_>, Vec<_>) = services.iter().partition(|entry| entry.vip.is_some());
+        let (with_vip, without_vip): (Vec<_>, Vec<_>) =
+            services.iter().partition(|entry| entry.vip.is_some());
         Self {
             network: network.to_wire(),
             routes: routes.to_wire(),
             services: with_vip.into_iter().map(Into::into).collect(),
-            without_vip: without.into_iter().map(Into::into).collect(),
+            without_vip: without_vip.into_iter().map(Into::into).collect(),
         }
     }
 }

@@ -152,8 +152,8 @@ impl TryFrom<pb::Slot> for Slot {
 
 impl OnWire<Vec<pb::Claim>> for ResourceClaims {
     fn to_wire(&self) -> Vec<pb::Claim> {
-        let one = |kind: &String, name: &String| pb::Claim { kind: kind.clone(), name: name.clone() };
-        self.iter().flat_map(|(kind, names)| names.iter().map(move |name| one(kind, name))).collect()
+        let to_claim = |kind: &String, name: &String| pb::Claim { kind: kind.clone(), name: name.clone() };
+        self.iter().flat_map(|(kind, names)| names.iter().map(move |name| to_claim(kind, name))).collect()
     }
 
     fn from_wire(wire: Vec<pb::Claim>) -> Result<Self, Invalid> {

@@ -77,7 +77,11 @@ pub fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<()> {
     snapshot.services.iter().for_each(|service| specs.add_service(service));
     for task in snapshot.tasks {
         let key = (task.service, task.spec_version);
-        if !specs.0.get(&key).is_some_and(|known| Arc::ptr_eq(known, &task.spec) || *known == task.spec) {
+        if !specs
+            .0
+            .get(&key)
+            .is_some_and(|existing| Arc::ptr_eq(existing, &task.spec) || *existing == task.spec)
+        {
             to.put(What::Spec(SharedSpec {
                 service: task.service.to_wire(),
                 spec_version: task.spec_version,
@@ -120,17 +124,18 @@ pub fn read_snapshot(from: &mut dyn Read) -> Result<State, SnapshotError> {
         let damaged = |why: String| SnapshotError::Damaged { record, why };
         read_record(from, &mut buffer, record)?;
         let message = disk::Record::decode(buffer.as_slice()).map_err(|error| damaged(error.to_string()))?;
-        let what = message.what.ok_or_else(|| damaged("it is of an unknown kind".into()))?;
-        if matches!(what, What::Head(_)) != (record == 0) {
+        let payload = message.what.ok_or_else(|| damaged("it is of an unknown kind".into()))?;
+        if matches!(payload, What::Head(_)) != (record == 0) {
             return Err(damaged("the header must be the first record and appear only once".into()));
         }
-        if let What::End(End { records }) = what {
+        if let What::End(End { records }) = payload {
             return match records == record {
                 true => Ok(State::restore(snapshot)),
                 false => Err(damaged(format!("expected {records} records, found {record}"))),
             };
         }
-        take(&mut snapshot, &mut specs, what).map_err(|source| SnapshotError::Invalid { record, source })?;
+        take(&mut snapshot, &mut specs, payload)
+            .map_err(|source| SnapshotError::Invalid { record, source })?;
     }
     unreachable!("a snapshot of 2^64 records cannot be read")
 }
@@ -215,12 +220,12 @@ struct RecordWriter<'a> {
 }
 
 impl RecordWriter<'_> {
-    fn put(&mut self, what: What) -> io::Result<()> {
-        let record = disk::Record { what: Some(what) };
+    fn put(&mut self, payload: What) -> io::Result<()> {
+        let record = disk::Record { what: Some(payload) };
         let length = record.encoded_len();
         if length > RECORD_BYTES_MAX {
-            let why = format!("an object of {length} bytes is too large for a snapshot");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+            let reason = format!("an object of {length} bytes is too large for a snapshot");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         self.buffer.clear();
         self.buffer.extend(u32::try_from(length).expect("RECORD_BYTES_MAX is below 2^32").to_le_bytes());

@@ -100,8 +100,8 @@ impl LogStore {
     /// Payload of the entries after `index`, in bytes.
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
         let memory = self.read();
-        let later = memory.entries.range(memory.range(&(index + 1..)));
-        later.map(|entry| payload_len(entry) as u64).sum()
+        let later_entries = memory.entries.range(memory.range(&(index + 1..)));
+        later_entries.map(|entry| payload_len(entry) as u64).sum()
     }
 
     /// The index up to which to purge so that at most `bytes` of entries remain; 0 if all entries fit.

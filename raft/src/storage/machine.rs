@@ -60,16 +60,16 @@ impl Machine {
 impl State {
     fn run_catching_panic<T>(
         &mut self,
-        what: &str,
-        act: impl FnOnce(&mut dyn StateMachine) -> T,
+        description: &str,
+        operation: impl FnOnce(&mut dyn StateMachine) -> T,
     ) -> io::Result<T> {
         if self.poisoned {
             return Err(io::Error::other("the state machine panicked before; the log must be reopened"));
         }
         let machine = &mut *self.machine;
-        catch_unwind(AssertUnwindSafe(|| act(machine))).map_err(|_| {
+        catch_unwind(AssertUnwindSafe(|| operation(machine))).map_err(|_| {
             self.poisoned = true;
-            io::Error::other(format!("the state machine panicked while trying to {what}"))
+            io::Error::other(format!("the state machine panicked while trying to {description}"))
         })
     }
 
@@ -94,12 +94,12 @@ impl State {
             }
         }
         if !entries.is_empty() {
-            let given = self.run_catching_panic("apply entries", |machine| machine.apply(entries))?;
-            if given.len() != positions.len() {
+            let results = self.run_catching_panic("apply entries", |machine| machine.apply(entries))?;
+            if results.len() != positions.len() {
                 self.poisoned = true;
                 return Err(io::Error::other("the state machine did not return a response for each entry"));
             }
-            for (position, response) in positions.into_iter().zip(given) {
+            for (position, response) in positions.into_iter().zip(results) {
                 responses[position] = response;
             }
         }
@@ -220,7 +220,7 @@ impl RaftStateMachine<Types> for Machine {
 
 /// Runs a blocking operation on a thread where it delays nothing else.
 pub(crate) async fn blocking<T: Send + 'static>(
-    act: impl FnOnce() -> io::Result<T> + Send + 'static,
+    operation: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    super::run_blocking(act).await.unwrap_or_else(|error| Err(io::Error::other(error)))
+    super::run_blocking(operation).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }

@@ -120,11 +120,11 @@ fn lock(dir: &Path) -> Result<File, OpenError> {
 
 /// Runs a blocking disk operation on another thread, or inline in a simulation, which is single-threaded.
 pub(crate) async fn run_blocking<T: Send + 'static>(
-    act: impl FnOnce() -> T + Send + 'static,
+    operation: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     match is_simulated() {
-        true => Ok(act()),
-        false => tokio::task::spawn_blocking(act).await,
+        true => Ok(operation()),
+        false => tokio::task::spawn_blocking(operation).await,
     }
 }
 
@@ -159,12 +159,12 @@ pub fn wipe(dir: &Path) -> Result<(), OpenError> {
         for file in std::fs::read_dir(dir)? {
             let file = file?;
             let name = file.file_name();
-            let ours = name.to_str().is_some_and(|name| {
+            let is_raft_file = name.to_str().is_some_and(|name| {
                 [".wal", ".snapshot", ".tmp", ".spare", ".rekeyed"]
                     .iter()
                     .any(|suffix| name.ends_with(suffix))
             });
-            if ours {
+            if is_raft_file {
                 std::fs::remove_file(file.path())?;
             }
         }

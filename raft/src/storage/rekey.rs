@@ -31,7 +31,7 @@ pub fn wrap_new_key(config: &Config) -> Result<(), OpenError> {
     if seal::is_wrapped(path)? {
         return Ok(());
     }
-    let mut plain = OpenOptions::new().write(true).open(path.join(KEY_FILE)).map_err(io)?;
+    let mut key_file = OpenOptions::new().write(true).open(path.join(KEY_FILE)).map_err(io)?;
     let key = Arc::new(MasterKey::generate());
     let new = Dir {
         path: path.clone(),
@@ -45,9 +45,12 @@ pub fn wrap_new_key(config: &Config) -> Result<(), OpenError> {
         .and_then(|()| new.key.store(path, Some(wrapping)));
     committed.and(seal::settle_staged_files(path))?;
     // Keep the old key out of the disk's free blocks, where the file system overwrites in place.
-    let metadata = plain.metadata().map_err(io)?;
+    let metadata = key_file.metadata().map_err(io)?;
     if metadata.nlink() == 0 {
-        plain.write_all(&vec![0; metadata.len() as usize]).and_then(|()| plain.sync_all()).map_err(io)?;
+        key_file
+            .write_all(&vec![0; metadata.len() as usize])
+            .and_then(|()| key_file.sync_all())
+            .map_err(io)?;
     }
     Ok(())
 }

@@ -59,7 +59,7 @@ impl MasterKey {
         file.take(KEY_FILE_BYTES as u64 + 1)
             .read_to_end(&mut bytes)
             .map_err(|error| OpenError::io(path, error))?;
-        let damaged = |what| OpenError::damaged(path, 0, what);
+        let damaged = |reason| OpenError::damaged(path, 0, reason);
         let (body, sum) = match bytes.split_last_chunk::<4>() {
             Some(parts) if bytes.len() == KEY_FILE_BYTES => parts,
             _ => return Err(damaged("the key file has the wrong length")),

@@ -355,7 +355,7 @@ pub(crate) struct Reader {
 impl Reader {
     fn open(dir: &Dir, path: &Path) -> Result<Self, OpenError> {
         let io = |error| OpenError::io(path, error);
-        let damaged = |what| OpenError::damaged(path, 0, what);
+        let damaged = |reason| OpenError::damaged(path, 0, reason);
         let mut file = BufReader::new(File::open(path).map_err(io)?);
         let mut header = [0; HEADER_BYTES];
         file.read_exact(&mut header).map_err(|_| damaged("truncated header"))?;
@@ -400,8 +400,8 @@ impl Reader {
 
     fn next_chunk(&mut self) -> io::Result<()> {
         let damaged = |path: &Path, chunk: u64| {
-            let what = format!("chunk {chunk} of {} is corrupt", path.display());
-            io::Error::new(io::ErrorKind::InvalidData, what)
+            let message = format!("chunk {chunk} of {} is corrupt", path.display());
+            io::Error::new(io::ErrorKind::InvalidData, message)
         };
         let cut = |error: io::Error| match error.kind() {
             io::ErrorKind::UnexpectedEof => damaged(&self.path, self.chunks),
@@ -416,12 +416,12 @@ impl Reader {
         }
         self.chunk.resize(len, 0);
         self.file.read_exact(&mut self.chunk).map_err(cut)?;
-        let plain = self
+        let plaintext = self
             .key
             .open(self.chunks, &aad(last), &mut self.chunk)
             .ok_or_else(|| damaged(&self.path, self.chunks))?
             .len();
-        self.chunk.truncate(plain);
+        self.chunk.truncate(plaintext);
         self.offset = 0;
         self.chunks += 1;
         self.ended = last;

@@ -124,7 +124,7 @@ fn root() -> PathBuf {
 
 #[test]
 fn message_forms_of_all_versions_stay_decodable() {
-    let here = root().join(env!("CARGO_PKG_VERSION"));
+    let version_dir = root().join(env!("CARGO_PKG_VERSION"));
     let mut missing: BTreeMap<&str, Body> = bodies().into_iter().map(|body| (name(&body), body)).collect();
     assert_eq!(missing.len(), 17, "one of each kind");
     let versions = std::fs::read_dir(root()).into_iter().flatten().map(|version| version.unwrap().path());
@@ -133,7 +133,7 @@ fn message_forms_of_all_versions_stay_decodable() {
         let stored = path.file_stem().unwrap().to_str().unwrap();
         let bytes = Bytes::from(std::fs::read(&path).unwrap());
         let (from, body) = open(IDENTITY, RaftId(3), bytes.clone())
-            .unwrap_or_else(|why| panic!("{path:?}: {}", why.message));
+            .unwrap_or_else(|error| panic!("{path:?}: {}", error.message));
         assert_eq!(name(&body), stored);
         assert_eq!(
             encode_envelope(IDENTITY, from, RaftId(3), round_trip(body)),
@@ -143,10 +143,10 @@ fn message_forms_of_all_versions_stay_decodable() {
         missing.remove(stored);
     }
     if std::env::var_os("ADD_FORMS").is_some() {
-        std::fs::create_dir_all(&here).unwrap();
+        std::fs::create_dir_all(&version_dir).unwrap();
         for (name, body) in std::mem::take(&mut missing) {
             std::fs::write(
-                here.join(name).with_extension("bin"),
+                version_dir.join(name).with_extension("bin"),
                 encode_envelope(IDENTITY, RaftId(2), RaftId(3), body),
             )
             .unwrap();

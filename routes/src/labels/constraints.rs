@@ -13,11 +13,13 @@ pub fn satisfies(labels: &Labels, constraints: &str) -> Result<bool, String> {
 }
 
 fn evaluate(expression: &Expression, labels: &Labels) -> Result<bool, String> {
-    let each = |all: &[Expression]| all.iter().map(|it| evaluate(it, labels)).collect::<Result<Vec<_>, _>>();
+    let evaluate_all = |operands: &[Expression]| {
+        operands.iter().map(|it| evaluate(it, labels)).collect::<Result<Vec<_>, _>>()
+    };
     match expression {
         Expression::Not(inner) => Ok(!evaluate(inner, labels)?),
-        Expression::All(all) => Ok(!each(all)?.contains(&false)),
-        Expression::Any(all) => Ok(each(all)?.contains(&true)),
+        Expression::All(operands) => Ok(!evaluate_all(operands)?.contains(&false)),
+        Expression::Any(operands) => Ok(evaluate_all(operands)?.contains(&true)),
         Expression::Call(name, arguments) => {
             let value = |key: &String| labels.get(key).map_or("", String::as_str);
             match (name.as_str(), &arguments[..]) {

@@ -73,8 +73,8 @@ pub fn has_any(labels: &Labels) -> bool {
 
 /// Returns only the Traefik labels among a service's labels.
 pub fn traefik_labels(labels: &Labels) -> Labels {
-    let ours = labels.iter().filter(|(label, _)| is_traefik(label));
-    ours.map(|(label, value)| (label.clone(), value.clone())).collect()
+    let matching = labels.iter().filter(|(label, _)| is_traefik(label));
+    matching.map(|(label, value)| (label.clone(), value.clone())).collect()
 }
 
 /// The value of `traefik.enable`. As in Traefik, a non-boolean value disables the service.
@@ -129,14 +129,18 @@ pub fn read(labels: &Labels, context: &Context<'_>, shared: &Definitions) -> Lab
         return LabelRoutes::default();
     }
     let (mut objects, mut warnings) = (LabelGroups::new(labels), Vec::new());
-    let own = objects.parse_middlewares(&mut warnings);
+    let local_middlewares = objects.parse_middlewares(&mut warnings);
     objects.others.warn("", "this label has no effect", &mut warnings);
     let backend =
         |(name, mut options)| (name, services::read(&mut options, context.default_port, &mut warnings));
     let backends = objects.services.into_iter().map(backend).collect();
     let error = objects.malformed.map(|label| format!("{label} is not a Traefik label"));
-    let scope =
-        Scope { context, backends: &backends, middlewares: &|it| own.get(it).or(shared.get(it)), error };
+    let scope = Scope {
+        context,
+        backends: &backends,
+        middlewares: &|it| local_middlewares.get(it).or(shared.get(it)),
+        error,
+    };
     let mut routers = Vec::new();
     for (name, mut options) in objects.routers {
         match options.raw("rule") {
@@ -206,15 +210,15 @@ impl<'a> LabelGroups<'a> {
     }
 
     fn parse_middlewares(&mut self, warnings: &mut Vec<Warning>) -> Definitions {
-        let mut found = Definitions::new();
+        let mut definitions = Definitions::new();
         for ((name, kind), options) in std::mem::take(&mut self.middlewares) {
             let mut definition = MiddlewareDefinition::read(&name, &kind, options, warnings);
-            if found.contains_key(&name) {
+            if definitions.contains_key(&name) {
                 definition = MiddlewareDefinition::blocked(&name, "it has more than one kind");
             }
-            found.insert(name, definition);
+            definitions.insert(name, definition);
         }
-        found
+        definitions
     }
 }
 

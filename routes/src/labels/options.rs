@@ -46,8 +46,8 @@ impl<'a> Options<'a> {
 
     /// Removes the options that start with a prefix, and returns them with the prefix stripped.
     pub(super) fn take_prefixed(&mut self, prefix: &str) -> Vec<(String, &'a str)> {
-        let found = self.0.extract_if(.., |name, _| name.starts_with(prefix));
-        found.map(|(name, (_, value))| (name[prefix.len()..].to_owned(), value.trim())).collect()
+        let matching = self.0.extract_if(.., |name, _| name.starts_with(prefix));
+        matching.map(|(name, (_, value))| (name[prefix.len()..].to_owned(), value.trim())).collect()
     }
 
     pub(super) fn has_prefix(&self, prefix: &str) -> bool {
@@ -61,9 +61,10 @@ impl<'a> Options<'a> {
 
     /// Removes the options below a prefix, with a warning for each.
     pub(super) fn warn(&mut self, prefix: &str, text: &str, warnings: &mut Vec<Warning>) {
-        let found = self.0.extract_if(.., |name, _| name.starts_with(prefix));
-        warnings
-            .extend(found.map(|(_, (label, _))| Warning { label: label.to_owned(), text: text.to_owned() }));
+        let matching = self.0.extract_if(.., |name, _| name.starts_with(prefix));
+        warnings.extend(
+            matching.map(|(_, (label, _))| Warning { label: label.to_owned(), text: text.to_owned() }),
+        );
     }
 
     fn parse_with<T>(

@@ -53,11 +53,11 @@ impl Router {
         let mut template = Route::new(Rule { host: HostRule::Any, path: PathRule::default() }, 0);
         let (backend, is_new) = set_backend_and_middlewares(name, options, settings, scope, &mut template);
         let names = options.list("entrypoints");
-        let listed = ListedEntryPoints::new(&names, settings);
+        let entry_points = ListedEntryPoints::new(&names, settings);
         // Release b9d63a4a served a router that lists only port 80 over plain HTTP, even with `tls`.
-        let was_plain = scope.context.settings.is_none() && listed.http && !listed.https;
-        template.entry_points = listed.ports(names.is_empty(), is_tls && !was_plain);
-        let was_dropped = parsed.condition.is_some() || listed.is_new || backend != Ok(false);
+        let was_plain = scope.context.settings.is_none() && entry_points.http && !entry_points.https;
+        template.entry_points = entry_points.ports(names.is_empty(), is_tls && !was_plain);
+        let was_dropped = parsed.condition.is_some() || entry_points.is_new || backend != Ok(false);
         let mut router = LabelRouter {
             name: name.to_owned(),
             condition_text: parsed.condition.as_ref().map(|_| text.trim().to_owned()).unwrap_or_default(),
@@ -89,7 +89,7 @@ impl Router {
         if is_approximate || priority.is_err() || tls_options.is_err() {
             router.priority = i64::MAX;
         }
-        let unknown = listed.unknown.filter(|_| template.entry_points == EntryPoints::None);
+        let unknown = entry_points.unknown.filter(|_| template.entry_points == EntryPoints::None);
         let unknown = unknown.map(|name| format!("its entry point {name} is unknown; run `rswarm http enable --entrypoint {name}=80`, =443 or =off"));
         if unknown.is_some() && protects {
             template.entry_points = if is_tls { EntryPoints::Https } else { EntryPoints::All };
@@ -111,14 +111,14 @@ impl Router {
         self.alternatives.iter().map(|rule| &rule.host).filter(|_| !self.is_approximate)
     }
 
-    /// The router's routes. An invalid rule without a host blocks only its service's `own` hosts, not all hosts.
-    pub(super) fn routes(&self, own: &[&HostRule]) -> Vec<Route> {
+    /// The router's routes. An invalid rule without a host blocks only its service's `service_hosts` hosts, not all hosts.
+    pub(super) fn routes(&self, service_hosts: &[&HostRule]) -> Vec<Route> {
         let route = |rule: Rule| Route { rule, ..self.template.clone() };
         let routes = self.alternatives.iter().flat_map(|rule| match &rule.host {
-            HostRule::Any if self.is_approximate && own.is_empty() => {
+            HostRule::Any if self.is_approximate && service_hosts.is_empty() => {
                 vec![Route { entry_points: EntryPoints::None, ..route(rule.clone()) }]
             }
-            HostRule::Any if self.is_approximate => own
+            HostRule::Any if self.is_approximate => service_hosts
                 .iter()
                 .map(|host| route(Rule { host: (*host).clone(), path: rule.path.clone() }))
                 .collect(),
@@ -206,23 +206,23 @@ fn parse_domains(options: &mut Options<'_>) -> Vec<String> {
 
 impl ListedEntryPoints {
     fn new(names: &[String], settings: &LabelSettings) -> Self {
-        let mut listed = Self::default();
+        let mut entry_points = Self::default();
         for name in names {
             let is_in = |list: &[String]| list.iter().any(|candidate| candidate.eq_ignore_ascii_case(name));
             let lowercase = name.to_ascii_lowercase();
-            listed.is_new |= !["web", "http", "websecure", "https"].contains(&lowercase.as_str());
+            entry_points.is_new |= !["web", "http", "websecure", "https"].contains(&lowercase.as_str());
             match lowercase.replace(['-', '_'], "").as_str() {
                 _ if is_in(&settings.unserved_entry_points) => {}
-                _ if is_in(&settings.http_entry_points) => listed.http = true,
-                _ if is_in(&settings.https_entry_points) => listed.https = true,
-                "web" | "http" | "webinsecure" => listed.http = true,
-                "websecure" | "https" | "websecured" => listed.https = true,
+                _ if is_in(&settings.http_entry_points) => entry_points.http = true,
+                _ if is_in(&settings.https_entry_points) => entry_points.https = true,
+                "web" | "http" | "webinsecure" => entry_points.http = true,
+                "websecure" | "https" | "websecured" => entry_points.https = true,
                 // Traefik's internal entry point for its dashboard.
                 "traefik" => {}
-                _ => listed.unknown = Some(name.clone()),
+                _ => entry_points.unknown = Some(name.clone()),
             }
         }
-        listed
+        entry_points
     }
 
     /// The ports of a router. A router with TLS is never served over plain HTTP.

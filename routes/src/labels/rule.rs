@@ -34,10 +34,11 @@ pub(super) fn parse(text: &str) -> ParsedRule {
 /// Converts an expression. An invalid matcher becomes the constant `unknown`, which flips under a negation, so that the
 /// result matches at least what was meant.
 fn convert(expression: &Expression, unknown: bool, error: &mut Option<String>) -> Matcher {
-    let mut each = |all: &[Expression]| all.iter().map(|it| convert(it, unknown, error)).collect();
+    let mut convert_all =
+        |operands: &[Expression]| operands.iter().map(|it| convert(it, unknown, error)).collect();
     match expression {
-        Expression::All(all) => Matcher::All(each(all)),
-        Expression::Any(all) => Matcher::Any(each(all)),
+        Expression::All(operands) => Matcher::All(convert_all(operands)),
+        Expression::Any(operands) => Matcher::Any(convert_all(operands)),
         Expression::Not(inner) => Matcher::Not(Box::new(convert(inner, !unknown, error))),
         Expression::Call(function, arguments) => call(function, arguments).unwrap_or_else(|reason| {
             error.get_or_insert(reason);
@@ -47,10 +48,13 @@ fn convert(expression: &Expression, unknown: bool, error: &mut Option<String>) -
 }
 
 fn call(function: &str, arguments: &[String]) -> Result<Matcher, String> {
-    let each = |one: &dyn Fn(&str) -> Result<Matcher, String>| {
-        arguments.iter().map(|argument| one(argument)).collect::<Result<Vec<_>, _>>()
+    let parse_all = |parse_argument: &dyn Fn(&str) -> Result<Matcher, String>| {
+        arguments.iter().map(|argument| parse_argument(argument)).collect::<Result<Vec<_>, _>>()
     };
-    let any = |one| each(one).map(|mut all| if all.len() == 1 { all.remove(0) } else { Matcher::Any(all) });
+    let any = |parse_argument| {
+        parse_all(parse_argument)
+            .map(|mut all| if all.len() == 1 { all.remove(0) } else { Matcher::Any(all) })
+    };
     match (function.to_ascii_lowercase().as_str(), arguments) {
         ("host" | "hostheader", _) => any(&|text| parse_host(text).map(Matcher::Host)),
         ("hostregexp", _) => any(&|text| match has_variables(text) {
@@ -66,7 +70,7 @@ fn call(function: &str, arguments: &[String]) -> Result<Matcher, String> {
         ("headerregexp" | "headersregexp", [key, value]) => {
             Ok(Matcher::HeaderRegexp(key.to_ascii_lowercase(), Pattern::new(value)?))
         }
-        ("query", [first, ..]) if first.contains('=') => Ok(Matcher::All(each(&query_pair)?)),
+        ("query", [first, ..]) if first.contains('=') => Ok(Matcher::All(parse_all(&query_pair)?)),
         ("query" | "queryregexp", [key]) => Ok(Matcher::Query(key.clone(), String::new())),
         ("query", [key, value]) => Ok(Matcher::Query(key.clone(), value.clone())),
         ("queryregexp", [key, value]) => Ok(Matcher::QueryRegexp(key.clone(), Pattern::new(value)?)),
@@ -133,24 +137,24 @@ fn mentioned_hosts(text: &str) -> Matcher {
 
 /// Expands a matcher into host and path rules that cover all its requests. The flag is `true` if the cover is exact.
 fn expand_alternatives(matcher: &Matcher) -> (Vec<Rule>, bool) {
-    let everything = Rule { host: HostRule::Any, path: PathRule::default() };
+    let catch_all = Rule { host: HostRule::Any, path: PathRule::default() };
     match matcher {
-        Matcher::Host(host) => (vec![Rule { host: host.clone(), ..everything }], true),
+        Matcher::Host(host) => (vec![Rule { host: host.clone(), ..catch_all }], true),
         Matcher::HostRegexp(it) => {
-            (vec![Rule { host: HostRule::Pattern(it.as_str().into()), ..everything }], true)
+            (vec![Rule { host: HostRule::Pattern(it.as_str().into()), ..catch_all }], true)
         }
-        Matcher::Path(path) => (vec![Rule { path: path.clone(), ..everything }], true),
+        Matcher::Path(path) => (vec![Rule { path: path.clone(), ..catch_all }], true),
         Matcher::Any(all) => {
             let (rules, exact): (Vec<_>, Vec<_>) = all.iter().map(expand_alternatives).unzip();
             let rules = deduplicate(rules.concat());
             if rules.len() > ALTERNATIVES_MAX {
-                (vec![everything], false)
+                (vec![catch_all], false)
             } else {
                 (rules, !exact.contains(&false))
             }
         }
-        Matcher::All(all) => all.iter().map(expand_alternatives).fold((vec![everything], true), intersect),
-        _ => (vec![everything], false),
+        Matcher::All(all) => all.iter().map(expand_alternatives).fold((vec![catch_all], true), intersect),
+        _ => (vec![catch_all], false),
     }
 }
 

@@ -70,8 +70,8 @@ pub(super) fn select(name: &str, backends: &Backends, context: &Context<'_>) -> 
     if let Some(backend) = backends.get(short) {
         return backend.clone();
     }
-    let mut all = backends.values();
-    match (all.next(), all.next()) {
+    let mut candidates = backends.values();
+    match (candidates.next(), candidates.next()) {
         (None, _) if short.is_empty() || is_default_name(short, context.service) => {
             read(&mut Options::default(), context.default_port, &mut Vec::new())
         }

@@ -63,8 +63,8 @@ fn needs_linux(operation: &str) -> io::Error {
     io::Error::new(io::ErrorKind::Unsupported, format!("{operation} is only supported on Linux"))
 }
 
-fn invalid_input(why: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why.into())
+fn invalid_input(reason: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
 #[cfg(test)]

@@ -31,19 +31,19 @@ pub(super) fn pack_with<B: Backend>(
     out: impl Write,
 ) -> io::Result<()> {
     let flags = if follow { OFlags::empty() } else { OFlags::NOFOLLOW };
-    let found = B::find(&root.directory, path, flags).map_err(|error| {
+    let handle = B::find(&root.directory, path, flags).map_err(|error| {
         let error = io::Error::from(error);
         io::Error::new(error.kind(), format!("{}: {error}", path.display()))
     })?;
     let mut builder = Builder::new(out);
-    pack_entry::<B>(&mut builder, &found, name, 0, root.ids)?;
+    pack_entry::<B>(&mut builder, &handle, name, 0, root.ids)?;
     builder.finish()?;
     builder.get_mut().flush()
 }
 
 fn pack_entry<B: Backend>(
     builder: &mut Builder<impl Write>,
-    found: &B::Handle,
+    handle: &B::Handle,
     name: &Path,
     depth: usize,
     ids: Option<IdRange>,
@@ -51,16 +51,16 @@ fn pack_entry<B: Backend>(
     if depth > DEPTH_MAX {
         return Err(invalid_input(format!("{} is deeper than {DEPTH_MAX} directories", name.display())));
     }
-    let stat = B::stat(found)?;
+    let stat = B::stat(handle)?;
     let mut header = build_header(&stat, ids);
     match FileType::from_raw_mode(stat.st_mode) {
         FileType::Directory => {
             header.set_entry_type(EntryType::Directory);
             builder.append_data(&mut header, name, io::empty())?;
-            let directory = B::open(found, OFlags::DIRECTORY)?;
-            for listed in Dir::read_from(&directory)? {
-                let listed = listed?;
-                let inner = listed.file_name();
+            let directory = B::open(handle, OFlags::DIRECTORY)?;
+            for dir_entry in Dir::read_from(&directory)? {
+                let dir_entry = dir_entry?;
+                let inner = dir_entry.file_name();
                 if matches!(inner.to_bytes(), b"." | b"..") {
                     continue;
                 }
@@ -80,12 +80,12 @@ fn pack_entry<B: Backend>(
             let size = u64::try_from(stat.st_size).unwrap_or(0);
             header.set_entry_type(EntryType::Regular);
             header.set_size(size);
-            let file = File::from(B::open(found, OFlags::empty())?);
+            let file = File::from(B::open(handle, OFlags::empty())?);
             // The size is already in the header, so truncate a file that has grown and zero-pad a file that has shrunk.
             builder.append_data(&mut header, name, file.chain(io::repeat(0)).take(size))
         }
         FileType::Symlink => {
-            let target = B::read_link(found)?;
+            let target = B::read_link(handle)?;
             header.set_entry_type(EntryType::Symlink);
             builder.append_link(&mut header, name, std::ffi::OsStr::from_bytes(target.to_bytes()))
         }

@@ -99,14 +99,14 @@ impl Base {
         let nameless = matches!(&entry.path[..], b"." | b"./" | b"/");
         let display_path = path.display();
         let as_directory = path.as_os_str().as_bytes().ends_with(b"/");
-        let found = match B::find(root, path, OFlags::empty()) {
-            Ok(found) => Some(found),
+        let handle = match B::find(root, path, OFlags::empty()) {
+            Ok(handle) => Some(handle),
             Err(Errno::NOENT) => None,
             Err(error) => return Err(error.into()),
         };
-        let existing = found.as_ref().map(B::stat).transpose()?;
+        let existing = handle.as_ref().map(B::stat).transpose()?;
         let existing = existing.map(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory);
-        let directory = found.filter(|_| existing == Some(true)).map(B::into_directory).transpose()?;
+        let directory = handle.filter(|_| existing == Some(true)).map(B::into_directory).transpose()?;
         match (directory, existing, &target.name) {
             (Some(directory), _, None) => {
                 Ok(Self { directory, first: FirstComponent::Kept, has_no_prefix: nameless, ids })

@@ -93,7 +93,7 @@ pub(super) fn default_policy() -> Policy {
         verdict,
         ..Rule::default()
     };
-    let when = |name: &str, comparison, value| Rule {
+    let conditional_rule = |name: &str, comparison, value| Rule {
         conditions: vec![Condition { index: 0, comparison, value }],
         ..rule(name, ALLOW)
     };
@@ -101,11 +101,11 @@ pub(super) fn default_policy() -> Policy {
     let lower = Comparison::Masked { mask: u32::MAX.into() };
     let mut rules = vec![
         rule(ALWAYS_ALLOWED, ALLOW),
-        when("clone", Comparison::Masked { mask: CLONE_NAMESPACES }, 0),
-        when("socket", Comparison::Less, FAMILIES_BELOW),
+        conditional_rule("clone", Comparison::Masked { mask: CLONE_NAMESPACES }, 0),
+        conditional_rule("socket", Comparison::Less, FAMILIES_BELOW),
     ];
-    rules.extend(PERSONALITIES.map(|value| when("personality", lower, value)));
-    rules.extend(FAMILIES_ABOVE.map(|family| when("socket", lower, family)));
+    rules.extend(PERSONALITIES.map(|value| conditional_rule("personality", lower, value)));
+    rules.extend(FAMILIES_ABOVE.map(|family| conditional_rule("socket", lower, family)));
     rules.extend(ALLOWED_WITH_CAPABILITY.map(|(capability, names)| match capability {
         "" => Rule { excluded_capabilities: vec!["SYS_ADMIN".into()], ..rule(names, ERRNO | ENOSYS) },
         _ => Rule { required_capabilities: vec![capability.into()], ..rule(names, ALLOW) },

@@ -81,16 +81,16 @@ impl Entry {
     fn rules(self) -> Result<Vec<Rule>, String> {
         let names: Vec<String> = self.name.into_iter().chain(self.names.into_iter().flatten()).collect();
         let first_name = names.first().cloned().unwrap_or_default();
-        let about = |why: String| format!("the rule for {first_name}: {why}");
-        let verdict = parse_action(&self.action, self.errno_ret).map_err(about)?;
-        let (only, never) = (self.includes.unwrap_or_default(), self.excludes.unwrap_or_default());
+        let rule_error = |reason: String| format!("the rule for {first_name}: {reason}");
+        let verdict = parse_action(&self.action, self.errno_ret).map_err(rule_error)?;
+        let (includes, excludes) = (self.includes.unwrap_or_default(), self.excludes.unwrap_or_default());
         let applies =
-            only.arches.is_none_or(|list| list.is_empty() || list.iter().any(|at| at == NATIVE_NAME))
-                && !never.arches.is_some_and(|list| list.iter().any(|at| at == NATIVE_NAME))
-                && only.min_kernel.is_none_or(|min_version| is_kernel_at_least(&min_version))
-                && !never.min_kernel.is_some_and(|min_version| is_kernel_at_least(&min_version));
+            includes.arches.is_none_or(|list| list.is_empty() || list.iter().any(|at| at == NATIVE_NAME))
+                && !excludes.arches.is_some_and(|list| list.iter().any(|at| at == NATIVE_NAME))
+                && includes.min_kernel.is_none_or(|min_version| is_kernel_at_least(&min_version))
+                && !excludes.min_kernel.is_some_and(|min_version| is_kernel_at_least(&min_version));
         let conditions = self.args.into_iter().flatten().map(Argument::condition);
-        let conditions = conditions.collect::<Result<Vec<_>, _>>().map_err(about)?;
+        let conditions = conditions.collect::<Result<Vec<_>, _>>().map_err(rule_error)?;
         let bare = |caps: Option<Vec<String>>| -> Vec<String> {
             caps.into_iter().flatten().map(|name| name.trim_start_matches("CAP_").to_owned()).collect()
         };
@@ -98,8 +98,8 @@ impl Entry {
             names,
             verdict,
             conditions,
-            required_capabilities: bare(only.caps),
-            excluded_capabilities: bare(never.caps),
+            required_capabilities: bare(includes.caps),
+            excluded_capabilities: bare(excludes.caps),
         };
         let indexes: std::collections::BTreeSet<u8> =
             rule.conditions.iter().map(|condition| condition.index).collect();
@@ -108,8 +108,8 @@ impl Entry {
             true if indexes.len() == rule.conditions.len() => vec![rule],
             // As in runc, several conditions on one argument are alternatives.
             true => {
-                let alone = |condition: &Condition| Rule { conditions: vec![*condition], ..rule.clone() };
-                rule.conditions.iter().map(alone).collect()
+                let rule_for = |condition: &Condition| Rule { conditions: vec![*condition], ..rule.clone() };
+                rule.conditions.iter().map(rule_for).collect()
             }
         })
     }

@@ -58,15 +58,16 @@ struct Rule {
 }
 
 impl Policy {
-    fn new(otherwise: u32, rules: Vec<Rule>) -> Self {
-        Self { default_action: otherwise, allows_32_bit: true, rules }
+    fn new(default_action: u32, rules: Vec<Rule>) -> Self {
+        Self { default_action, allows_32_bit: true, rules }
     }
 
     /// The rules for a container with these capabilities.
     fn rules(&self, capabilities: &BTreeSet<&str>) -> impl Iterator<Item = &Rule> {
-        let has = |name: &String| capabilities.contains(name.as_str());
+        let has_capability = |name: &String| capabilities.contains(name.as_str());
         self.rules.iter().filter(move |rule| {
-            rule.required_capabilities.iter().all(has) && !rule.excluded_capabilities.iter().any(has)
+            rule.required_capabilities.iter().all(has_capability)
+                && !rule.excluded_capabilities.iter().any(has_capability)
         })
     }
 
@@ -108,8 +109,9 @@ impl Policy {
         }
         // System calls newer than any in the policy return ENOSYS, so that the C library falls back to older
         // calls. EPERM would make the process fail.
-        let known = self.rules.iter().flat_map(|rule| &rule.names).filter_map(|name| on.syscall_number(name));
-        let newest = known.filter(|number| *number < PRIVATE_SYSCALLS_START).max().unwrap_or(0);
+        let syscall_numbers =
+            self.rules.iter().flat_map(|rule| &rule.names).filter_map(|name| on.syscall_number(name));
+        let newest = syscall_numbers.filter(|number| *number < PRIVATE_SYSCALLS_START).max().unwrap_or(0);
         let newer = match self.default_action {
             ALLOW | LOG => self.default_action,
             _ => ERRNO | abi::ENOSYS,
@@ -144,11 +146,11 @@ impl Policy {
         }
         let mut next = to.emit_return(self.default_action);
         for rule in rules.iter().rev() {
-            let mut holds = to.emit_return(rule.verdict);
+            let mut on_match = to.emit_return(rule.verdict);
             for condition in rule.conditions.iter().rev() {
-                holds = to.emit_condition(condition, holds, next);
+                on_match = to.emit_condition(condition, on_match, next);
             }
-            next = holds;
+            next = on_match;
         }
         Target::Rules(next)
     }

@@ -71,15 +71,15 @@ impl Program {
         }
     }
 
-    /// Loads four bytes of the data, and continues at `then`.
-    pub fn load(&mut self, offset: u32, then: Label) -> Label {
-        self.fall_through_to(then);
+    /// Loads four bytes of the data, and continues at `next`.
+    pub fn load(&mut self, offset: u32, next: Label) -> Label {
+        self.fall_through_to(next);
         self.write(LOAD, 0, 0, offset)
     }
 
-    /// Continues at `yes` if the loaded number equals `value`, or else at `no`.
-    pub fn if_equal(&mut self, value: u32, yes: Label, no: Label) -> Label {
-        self.emit_conditional_jump(JUMP_EQUAL, value, yes, no)
+    /// Continues at `on_true` if the loaded number equals `value`, or else at `on_false`.
+    pub fn if_equal(&mut self, value: u32, on_true: Label, on_false: Label) -> Label {
+        self.emit_conditional_jump(JUMP_EQUAL, value, on_true, on_false)
     }
 
     /// Emits a binary search for the span that contains the loaded system call number. The first span starts at zero.
@@ -98,36 +98,49 @@ impl Program {
         self.emit_conditional_jump(JUMP_GREATER_EQUAL, spans[middle].0, above, below)
     }
 
-    /// Continues at `yes` if the condition holds, or else at `no`.
-    pub fn emit_condition(&mut self, condition: &Condition, yes: Label, no: Label) -> Label {
+    /// Continues at `on_true` if the condition holds, or else at `on_false`.
+    pub fn emit_condition(&mut self, condition: &Condition, on_true: Label, on_false: Label) -> Label {
         let offset = ARGUMENTS_OFFSET + 8 * u32::from(condition.index);
         let (low, high) = (condition.value as u32, (condition.value >> 32) as u32);
-        let mut ordered = |code: u16, yes: Label, no: Label| {
-            let lower = self.emit_conditional_jump(code, low, yes, no);
+        let mut ordered = |code: u16, on_true: Label, on_false: Label| {
+            let lower = self.emit_conditional_jump(code, low, on_true, on_false);
             let lower = self.load(offset, lower);
-            let equal = self.emit_conditional_jump(JUMP_EQUAL, high, lower, no);
-            let higher = self.emit_conditional_jump(JUMP_GREATER, high, yes, equal);
+            let equal = self.emit_conditional_jump(JUMP_EQUAL, high, lower, on_false);
+            let higher = self.emit_conditional_jump(JUMP_GREATER, high, on_true, equal);
             self.load(offset + 4, higher)
         };
         match condition.comparison {
-            Comparison::Greater => ordered(JUMP_GREATER, yes, no),
-            Comparison::LessOrEqual => ordered(JUMP_GREATER, no, yes),
-            Comparison::GreaterOrEqual => ordered(JUMP_GREATER_EQUAL, yes, no),
-            Comparison::Less => ordered(JUMP_GREATER_EQUAL, no, yes),
-            Comparison::Equal => self.emit_masked_compare(offset, u64::MAX, condition.value, yes, no),
-            Comparison::NotEqual => self.emit_masked_compare(offset, u64::MAX, condition.value, no, yes),
-            Comparison::Masked { mask } => self.emit_masked_compare(offset, mask, condition.value, yes, no),
+            Comparison::Greater => ordered(JUMP_GREATER, on_true, on_false),
+            Comparison::LessOrEqual => ordered(JUMP_GREATER, on_false, on_true),
+            Comparison::GreaterOrEqual => ordered(JUMP_GREATER_EQUAL, on_true, on_false),
+            Comparison::Less => ordered(JUMP_GREATER_EQUAL, on_false, on_true),
+            Comparison::Equal => {
+                self.emit_masked_compare(offset, u64::MAX, condition.value, on_true, on_false)
+            }
+            Comparison::NotEqual => {
+                self.emit_masked_compare(offset, u64::MAX, condition.value, on_false, on_true)
+            }
+            Comparison::Masked { mask } => {
+                self.emit_masked_compare(offset, mask, condition.value, on_true, on_false)
+            }
         }
     }
 
-    fn emit_masked_compare(&mut self, offset: u32, mask: u64, value: u64, yes: Label, no: Label) -> Label {
-        let mut next = yes;
+    fn emit_masked_compare(
+        &mut self,
+        offset: u32,
+        mask: u64,
+        value: u64,
+        on_true: Label,
+        on_false: Label,
+    ) -> Label {
+        let mut next = on_true;
         for (offset, shift) in [(offset, 0), (offset + 4, 32)] {
             let (mask, value) = ((mask >> shift) as u32, (value >> shift) as u32);
             if mask == 0 && value == 0 {
                 continue;
             }
-            next = self.emit_conditional_jump(JUMP_EQUAL, value, next, no);
+            next = self.emit_conditional_jump(JUMP_EQUAL, value, next, on_false);
             if mask != u32::MAX {
                 next = self.write(AND, 0, 0, mask);
             }
@@ -158,11 +171,11 @@ impl Program {
     }
 
     /// Emits a conditional jump. It can skip at most 255 instructions, so farther targets need an unconditional jump.
-    fn emit_conditional_jump(&mut self, code: u16, k: u32, yes: Label, no: Label) -> Label {
-        // Leave a margin: an extra jump for `yes` would move `no` one instruction further away.
-        let no = if self.distance(no) < 255 { no } else { self.emit_jump(no) };
-        let yes = if self.distance(yes) < 256 { yes } else { self.emit_jump(yes) };
-        let (jt, jf) = (self.distance(yes) as u8, self.distance(no) as u8);
+    fn emit_conditional_jump(&mut self, code: u16, k: u32, on_true: Label, on_false: Label) -> Label {
+        // Leave a margin: an extra jump for `on_true` would move `on_false` one instruction further away.
+        let on_false = if self.distance(on_false) < 255 { on_false } else { self.emit_jump(on_false) };
+        let on_true = if self.distance(on_true) < 256 { on_true } else { self.emit_jump(on_true) };
+        let (jt, jf) = (self.distance(on_true) as u8, self.distance(on_false) as u8);
         self.write(code, jt, jf, k)
     }
 }
@@ -182,7 +195,7 @@ pub fn run(filter: &[sock_filter], (architecture, number): (u32, u32), arguments
     loop {
         let sock_filter { code, jt, jf, k } = filter[at];
         at += 1;
-        let holds = match code {
+        let is_true = match code {
             LOAD => {
                 loaded = match k {
                     0 => number,
@@ -208,7 +221,7 @@ pub fn run(filter: &[sock_filter], (architecture, number): (u32, u32), arguments
             JUMP_GREATER_EQUAL => loaded >= k,
             other => panic!("no instruction {other:#x}"),
         };
-        at += usize::from(if holds { jt } else { jf });
+        at += usize::from(if is_true { jt } else { jf });
     }
 }
 

@@ -9,8 +9,8 @@ use rswarm_proto::v1 as pb;
 impl Api {
     /// The last column names the receivers.
     pub(super) async fn firing_alerts(&self) -> Result<Listing> {
-        let listed = self.reader().alerts.list_receivers(pb::ListReceiversRequest {}).await?.into_inner();
-        let rows = listed.firing.into_iter().filter_map(|pb::FiringAlert { event, receivers }| {
+        let response = self.reader().alerts.list_receivers(pb::ListReceiversRequest {}).await?.into_inner();
+        let rows = response.firing.into_iter().filter_map(|pb::FiringAlert { event, receivers }| {
             let event = event?;
             let severity = match event.severity() {
                 pb::Severity::Outage => badge(DisplayStatus::Bad, "outage"),
@@ -31,9 +31,9 @@ impl Api {
     }
 
     pub(super) async fn silences(&self) -> Result<Listing> {
-        let listed = self.reader().alerts.list_silences(pb::ListSilencesRequest {}).await?.into_inner();
+        let response = self.reader().alerts.list_silences(pb::ListSilencesRequest {}).await?.into_inner();
         let matcher = |value: &str| text(if value.is_empty() { "any" } else { value });
-        let rows = listed.silences.into_iter().map(|it| {
+        let rows = response.silences.into_iter().map(|it| {
             let [object, namespace, kind] = [&it.object, &it.namespace, &it.kind].map(|it| matcher(it));
             let cells = [object, namespace, kind, time(it.until_ms), text(it.comment), code(it.id)];
             Row { namespace: it.namespace, ..Row::new(cells) }

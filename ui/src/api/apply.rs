@@ -70,7 +70,7 @@ pub(super) async fn apply(State(api): State<Arc<Api>>, body: Bytes) -> Result<Re
 
 /// Checks that the plan is current, commits it if it was simulated, and returns the remaining work.
 async fn submit(api: &Api, token: &str) -> Result<Job> {
-    let stale = |why: &str| HttpError::new(StatusCode::PRECONDITION_FAILED, why);
+    let stale = |reason: &str| HttpError::new(StatusCode::PRECONDITION_FAILED, reason);
     let found = {
         let mut plans = lock(&api.plans);
         plans.iter().position(|(it, _)| it == token).and_then(|at| plans.remove(at))

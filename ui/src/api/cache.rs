@@ -43,14 +43,15 @@ impl<T> Cache<T> {
             entries.entry(key).or_default().clone()
         };
         let mut entry = entry.lock().await;
-        let began = Instant::now();
-        if let Some((_, _, value)) =
-            entry.as_ref().filter(|(of, until, _)| *of == version && (self.never_expires || began < *until))
+        let started_at = Instant::now();
+        if let Some((_, _, value)) = entry
+            .as_ref()
+            .filter(|(of, until, _)| *of == version && (self.never_expires || started_at < *until))
         {
             return Ok(value.clone());
         }
         let value = Arc::new(fetch.await?);
-        let lifetime = (began.elapsed() * LIFETIME_FACTOR).clamp(LIFETIME_MIN, LIFETIME_MAX);
+        let lifetime = (started_at.elapsed() * LIFETIME_FACTOR).clamp(LIFETIME_MIN, LIFETIME_MAX);
         *entry = Some((version, Instant::now() + lifetime, value.clone()));
         Ok(value)
     }

@@ -174,9 +174,9 @@ async fn find_scope(api: &Api, Params { kind, id, .. }: &Params, snapshot: &Snap
         }
         Subject::Service => {
             let service = find_service(api.reader(), id).await?;
-            let earlier = service.previous.iter().map(|it| (it.since, it.number, &it.spec));
-            let all = earlier.chain([(service.spec_since, service.revision, &service.spec)]);
-            scope.deployments = all
+            let previous = service.previous.iter().map(|it| (it.since, it.number, &it.spec));
+            let revisions = previous.chain([(service.spec_since, service.revision, &service.spec)]);
+            scope.deployments = revisions
                 .map(|(at, number, spec)| (at.0, format!("Revision {number} ({})", image(spec))))
                 .collect();
             request.services = vec![service.spec.name];
@@ -195,7 +195,7 @@ async fn find_scope(api: &Api, Params { kind, id, .. }: &Params, snapshot: &Snap
 
 impl Scope {
     fn has_service(&self, name: &String) -> bool {
-        self.services.as_ref().is_none_or(|all| all.contains(name))
+        self.services.as_ref().is_none_or(|services| services.contains(name))
     }
 }
 

@@ -79,10 +79,10 @@ impl Detail {
         self.add_settings("Placement", constraints.chain(preferences));
     }
 
-    fn add_settings<'a>(&mut self, title: &str, facts: impl IntoIterator<Item = (&'a str, Cell)>) {
-        let facts = Vec::from_iter(facts.into_iter().filter(|(_, cell)| !cell.text.is_empty()));
-        if !facts.is_empty() {
-            self.sections.push(json!({ "title": title, "tab": "config", "facts": facts }));
+    fn add_settings<'a>(&mut self, title: &str, settings: impl IntoIterator<Item = (&'a str, Cell)>) {
+        let settings = Vec::from_iter(settings.into_iter().filter(|(_, cell)| !cell.text.is_empty()));
+        if !settings.is_empty() {
+            self.sections.push(json!({ "title": title, "tab": "config", "facts": settings }));
         }
     }
 }

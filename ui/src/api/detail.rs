@@ -73,8 +73,8 @@ impl Screen<'_> {
             detail.sections.clear();
             detail.add_table("Overview", &listing.columns, &rows);
         }
-        let of = format!("{kind:?}").to_lowercase();
-        self.add_problems(&mut detail, |it| it.of == of && it.name == row.name());
+        let kind_name = format!("{kind:?}").to_lowercase();
+        self.add_problems(&mut detail, |it| it.of == kind_name && it.name == row.name());
         if detail.failure.is_none()
             && row.status == Some(DisplayStatus::Bad)
             && listing.columns.last() == Some(&"Message")
@@ -84,8 +84,8 @@ impl Screen<'_> {
         }
         self.add_sections(kind, &mut detail).await?;
         let inspect = match kind {
-            Kind::Node | Kind::Secret | Kind::Config | Kind::Cron => format!("{of} inspect --pretty"),
-            Kind::Sync | Kind::Network | Kind::Namespace | Kind::User => format!("{of} inspect"),
+            Kind::Node | Kind::Secret | Kind::Config | Kind::Cron => format!("{kind_name} inspect --pretty"),
+            Kind::Sync | Kind::Network | Kind::Namespace | Kind::User => format!("{kind_name} inspect"),
             Kind::Backup if id != CLUSTER_BACKUP && !detail.actions.is_empty() => {
                 "volume backup inspect".into()
             }
@@ -186,19 +186,19 @@ impl Screen<'_> {
     }
 
     async fn volume(self, detail: &mut Detail) -> Result<()> {
-        let all = self
+        let response = self
             .api
             .reader()
             .control
             .list_cluster_volumes(pb::ListClusterVolumesRequest {})
             .await?
             .into_inner();
-        let listed = all
+        let entry = response
             .volumes
             .into_iter()
             .find(|it| it.name == detail.id)
             .ok_or_else(|| HttpError::not_found(&detail.id))?;
-        if let Some(volume) = listed.volume.filter(|it| it.scope == "single") {
+        if let Some(volume) = entry.volume.filter(|it| it.scope == "single") {
             let nodes = self
                 .snapshot
                 .nodes
@@ -211,7 +211,7 @@ impl Screen<'_> {
                 detail.offer(Action::MoveVolume, self.caller).add_targets("Target node", &nodes);
             }
         }
-        let copies = Vec::from_iter(listed.copies.iter().map(|it| {
+        let copies = Vec::from_iter(entry.copies.iter().map(|it| {
             let is_incoming = it.copy.as_ref().is_some_and(|it| it.location() == pb::CopyLocation::Incoming);
             let label = if is_incoming {
                 "incoming"
@@ -226,9 +226,9 @@ impl Screen<'_> {
         detail.add_table(
             "Used by",
             &["Service"],
-            listed.services.iter().map(|it| Row::new([link_by_name(Kind::Service, it)])),
+            entry.services.iter().map(|it| Row::new([link_by_name(Kind::Service, it)])),
         );
-        self.add_related(detail, "Backups", Kind::Backup, |row| row.id == listed.name).await
+        self.add_related(detail, "Backups", Kind::Backup, |row| row.id == entry.name).await
     }
 
     async fn cron_job(self, detail: &mut Detail) -> Result<()> {

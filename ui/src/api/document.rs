@@ -164,7 +164,7 @@ pub(super) struct Choice {
 impl Detail {
     /// A screen that begins with the object's row of its list.
     pub(super) fn new(kind: Kind, columns: &[&str], row: &Row) -> Self {
-        let facts = columns
+        let fields = columns
             .iter()
             .zip(&row.cells)
             .skip(1)
@@ -181,7 +181,7 @@ impl Detail {
                 .find(|it| it.status.is_some() && it.status == row.status)
                 .map(|it| it.text.clone())
                 .unwrap_or_default(),
-            sections: vec![json!({ "title": "Overview", "facts": Vec::from_iter(facts) })],
+            sections: vec![json!({ "title": "Overview", "facts": Vec::from_iter(fields) })],
             ..Self::default()
         }
     }
@@ -208,9 +208,9 @@ impl Detail {
         let total = rows.len();
         rows.truncate(TASK_ROWS_MAX);
         if total > 0 {
-            let more = (total > rows.len()).then(|| json!({ "kind": Kind::Task, "q": self.id }));
+            let more_link = (total > rows.len()).then(|| json!({ "kind": Kind::Task, "q": self.id }));
             let table = json!({ "columns": TASK_COLUMNS, "rows": rows, "total": total });
-            self.sections.push(json!({ "title": "Tasks", "table": table, "more": more }));
+            self.sections.push(json!({ "title": "Tasks", "table": table, "more": more_link }));
         }
     }
 

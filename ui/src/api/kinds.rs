@@ -30,7 +30,7 @@ impl Kind {
     /// The kinds that the caller may list, in the order of search results.
     pub(super) fn visible_to(caller: &Caller) -> Vec<Self> {
         use Kind::*;
-        let all = [
+        let kinds = [
             Stack,
             Service,
             Node,
@@ -49,7 +49,7 @@ impl Kind {
             Build,
             Task,
         ];
-        all.into_iter().filter(|kind| caller.require_in_scope(kind.permission()).is_ok()).collect()
+        kinds.into_iter().filter(|kind| caller.require_in_scope(kind.permission()).is_ok()).collect()
     }
 
     /// The permission to list objects of this kind.

@@ -53,8 +53,9 @@ impl Api {
                 ));
             }
             Kind::Route | Kind::Certificate => {
-                let all = control.list_routes(pb::ListRoutesRequest::default()).await?.into_inner().routes;
-                return Ok(if kind == Kind::Route { routes(&all) } else { certificates(&all) });
+                let all_routes =
+                    control.list_routes(pb::ListRoutesRequest::default()).await?.into_inner().routes;
+                return Ok(if kind == Kind::Route { routes(&all_routes) } else { certificates(&all_routes) });
             }
             Kind::Sync => ("sync ls", "Name,State,Stack,Commit,URL:Repository,Message"),
             Kind::Secret => ("secret ls", "Name,Version,Size,UpdatedAt:Updated"),
@@ -167,9 +168,9 @@ pub(super) fn outcome(release: &pb::Release) -> &'static str {
     ReleaseOutcome::try_from(release.outcome()).map_or("", ReleaseOutcome::word)
 }
 
-fn stacks(snapshot: &Snapshot, listed: &pb::ListSetsResponse) -> Listing {
+fn stacks(snapshot: &Snapshot, response: &pb::ListSetsResponse) -> Listing {
     let by_name = BTreeMap::from_iter(snapshot.services.values().map(|it| (&it.name, it)));
-    let rows = listed.sets.iter().map(|set| {
+    let rows = response.sets.iter().map(|set| {
         let services = || set.services.iter().filter_map(|name| by_name.get(name));
         let status = services().map(|it| it.display_status).min().unwrap_or_default();
         let (running, desired) = services().fold((0, 0), |sum, it| (sum.0 + it.running, sum.1 + it.desired));

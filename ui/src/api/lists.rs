@@ -53,10 +53,10 @@ pub(super) async fn list(State(api): State<Arc<Api>>, Query(page): Query<Page>) 
     if page.kind == Kind::Alert {
         let (firing, silences) = tokio::try_join!(api.firing_alerts(), api.silences())?;
         // The filter and the pagination belong to the receivers.
-        let whole = Page { q: String::new(), offset: 0, limit: Some(ROWS_MAX), ..page };
+        let unfiltered = Page { q: String::new(), offset: 0, limit: Some(ROWS_MAX), ..page };
         body["sections"] = json!([
-            { "title": "Firing alerts", "table": whole.render(&firing) },
-            { "title": "Silences", "table": whole.render(&silences) },
+            { "title": "Firing alerts", "table": unfiltered.render(&firing) },
+            { "title": "Silences", "table": unfiltered.render(&silences) },
         ]);
     }
     Ok(reply::json(to_json(&body)))
@@ -105,28 +105,27 @@ impl Page {
                     .terms()
                     .all(|it| row.id == it || row.cells.iter().any(|cell| contains(&cell.text, it)))
         };
-        let all = Vec::from_iter(listing.rows.iter().filter(matches));
-        let rows = Vec::from_iter(all.iter().skip(self.offset).take(self.size()));
-        json!({ "columns": listing.columns, "rows": rows, "total": all.len(), "actions": [] })
+        let matching = Vec::from_iter(listing.rows.iter().filter(matches));
+        let rows = Vec::from_iter(matching.iter().skip(self.offset).take(self.size()));
+        json!({ "columns": listing.columns, "rows": rows, "total": matching.len(), "actions": [] })
     }
 }
 
 pub(super) async fn search(State(api): State<Arc<Api>>, Query(search): Query<Search>) -> Result<Response> {
     let kinds = Kind::visible_to(&api.caller().await?);
     let listings = join_all(kinds.clone().into_iter().map(|kind| api.listing(kind))).await;
-    let (wanted, mut found) = (search.q.trim(), Vec::new());
+    let (query, mut results) = (search.q.trim(), Vec::new());
     for (kind, listing) in kinds.iter().zip(&listings) {
         let rows = listing.iter().flat_map(|it| &it.rows);
-        found.extend(
-            rows.filter(|row| row.id == wanted || contains(row.name(), wanted)).map(|row| (kind, row)),
-        );
+        results
+            .extend(rows.filter(|row| row.id == query || contains(row.name(), query)).map(|row| (kind, row)));
     }
-    found.sort_by_key(|(_, row)| row.name() != wanted);
-    found.dedup_by(|a, b| a.0 == b.0 && a.1.id == b.1.id);
-    let found = found.iter().take(RESULTS_MAX);
-    let found = found
+    results.sort_by_key(|(_, row)| row.name() != query);
+    results.dedup_by(|a, b| a.0 == b.0 && a.1.id == b.1.id);
+    let results = results.iter().take(RESULTS_MAX);
+    let results = results
         .map(|(kind, row)| json!({ "kind": kind, "id": row.id, "name": row.name(), "status": row.status }));
-    Ok(reply::json(to_json(&Vec::from_iter(found))))
+    Ok(reply::json(to_json(&Vec::from_iter(results))))
 }
 
 fn contains(text: &str, part: &str) -> bool {

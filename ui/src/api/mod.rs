@@ -149,8 +149,8 @@ async fn find_service(mut client: Client, name: &str) -> Result<Service> {
 }
 
 async fn find_stack(mut client: Client, name: &str) -> Result<pb::SetSummary> {
-    let listed = client.control.list_sets(pb::ListSetsRequest { owners: vec![name.to_owned()] }).await?;
-    listed.into_inner().sets.pop().ok_or_else(|| HttpError::not_found(name))
+    let response = client.control.list_sets(pb::ListSetsRequest { owners: vec![name.to_owned()] }).await?;
+    response.into_inner().sets.pop().ok_or_else(|| HttpError::not_found(name))
 }
 
 fn new_token() -> String {

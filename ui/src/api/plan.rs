@@ -107,7 +107,7 @@ impl Plan {
         use Action::*;
         let (action, id, author, client) =
             (request.action, request.id.clone(), change_author(), &mut api.client());
-        let what = match action {
+        let operation = match action {
             Scale | Restart | RollBack | Promote | Remove => return self.change_service(api, request).await,
             RollBackStack => {
                 let to = request.number("to")?;
@@ -137,7 +137,7 @@ impl Plan {
             RotateSecret | UpdateConfig => self.update_data(client, &request).await?,
             _ => return self.describe(api, request).await,
         };
-        Ok(Step::Simulated(self.simulate(client, what).await?.plan, None))
+        Ok(Step::Simulated(self.simulate(client, operation).await?.plan, None))
     }
 
     async fn change_service(&mut self, api: &Api, request: Request) -> Result<Step> {
@@ -145,7 +145,7 @@ impl Plan {
         let (id, name, mut spec, mut wait) =
             (service.id.to_string(), &service.spec.name, service.spec.clone(), None);
         self.set_object(request.action, name);
-        let what = match request.action {
+        let operation = match request.action {
             // The count of an autoscaled service is not part of its spec.
             Action::Scale if service.autoscale.is_some() => return self.describe(api, request).await,
             Action::Scale => {
@@ -193,7 +193,7 @@ impl Plan {
                 What::RemoveService(id)
             }
         };
-        Ok(Step::Simulated(self.simulate(&mut api.client(), what).await?.plan, wait))
+        Ok(Step::Simulated(self.simulate(&mut api.client(), operation).await?.plan, wait))
     }
 
     async fn update_data(&mut self, client: &mut Client, request: &Request) -> Result<What> {
@@ -259,8 +259,9 @@ impl Plan {
     }
 
     /// Adds the result of the leader's dry run.
-    pub(super) async fn simulate(&mut self, client: &mut Client, what: What) -> Result<pb::Rehearsal> {
-        let result = client.diagnostics.rehearse(pb::PlannedRequest { what: Some(what) }).await?.into_inner();
+    pub(super) async fn simulate(&mut self, client: &mut Client, operation: What) -> Result<pb::Rehearsal> {
+        let result =
+            client.diagnostics.rehearse(pb::PlannedRequest { what: Some(operation) }).await?.into_inner();
         self.add_diff(plan_diff(&result));
         self.add_text(&format_task_changes(&result)?);
         self.add_text(&volume_move_lines(client, &result).await.join("\n"));

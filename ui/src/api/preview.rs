@@ -72,17 +72,23 @@ pub(super) async fn preview(api: &Api, request: &Request) -> Result<Preview> {
         }
         MoveVolume => {
             let (id, target) = find_node(api, request.value("to")).await?;
-            let all =
+            let response =
                 client.control.list_cluster_volumes(pb::ListClusterVolumesRequest {}).await?.into_inner();
-            let listed =
-                all.volumes.iter().find(|it| it.name == name).ok_or_else(|| HttpError::not_found(&name))?;
-            let home =
-                listed.volume.as_ref().filter(|it| it.home != id).and_then(|it| all.node_names.get(&it.home));
+            let entry = response
+                .volumes
+                .iter()
+                .find(|it| it.name == name)
+                .ok_or_else(|| HttpError::not_found(&name))?;
+            let home = entry
+                .volume
+                .as_ref()
+                .filter(|it| it.home != id)
+                .and_then(|it| response.node_names.get(&it.home));
             let home = home.ok_or_else(|| {
                 HttpError::rejected(format!("{name} has no data to move to {}", target.name))
             })?;
             args.insert(2, format!("--to={}", target.name));
-            let users = listed
+            let users = entry
                 .services
                 .iter()
                 .map(|it| format!("\n{it} stops for the final copy pass, and starts on {}.", target.name));

@@ -63,12 +63,12 @@ impl Screen<'_> {
         self.add_problems(&mut detail, |it| it.of == "service" && it.id == id);
         if let Some(failure) = &mut detail.failure {
             failure.output = self.failure_output(std::slice::from_ref(name)).await;
-            if let Some(good) =
+            if let Some(last_good) =
                 service.previous.iter().rfind(|it| it.settled && it.spec.task != service.spec.task)
             {
                 let fix = format!(
                     "If an update caused this, run `rswarm service rollback --to {} {name}`",
-                    good.number
+                    last_good.number
                 );
                 failure.fixes.insert(0, fix);
             }

@@ -41,7 +41,7 @@ impl LinkOptions {
             BrowserToken { secret: &secret, account: &account }
         )?;
         cx.out.flush()?;
-        let (who, minutes) = (account.replacen(':', " ", 1), LINK_LIFETIME.as_secs() / 60);
-        Ok(writeln!(cx.err, "This link signs in {who}. It works once, within {minutes} minutes.")?)
+        let (account_label, minutes) = (account.replacen(':', " ", 1), LINK_LIFETIME.as_secs() / 60);
+        Ok(writeln!(cx.err, "This link signs in {account_label}. It works once, within {minutes} minutes.")?)
     }
 }

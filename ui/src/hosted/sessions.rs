@@ -75,8 +75,8 @@ impl Sessions {
         if response.body().size_hint().exact().is_some() {
             return Ok(response);
         }
-        let ended = async move { open.changed().await };
-        Ok(response.map(|body| Body::from_stream(body.into_data_stream().take_until(ended))))
+        let closed = async move { open.changed().await };
+        Ok(response.map(|body| Body::from_stream(body.into_data_stream().take_until(closed))))
     }
 
     fn activate(
@@ -90,10 +90,10 @@ impl Sessions {
             return Ok((session.app.router.clone(), session.requests.subscribe()));
         }
         let account = |it: &pb::WhoAmIResponse| it.identity.as_ref().map(|it| (it.kind, it.name.clone()));
-        let own =
+        let account_sessions =
             Vec::from_iter((0..active.len()).filter(|at| account(&active[*at].caller) == account(&caller)));
-        if own.len() >= ACCOUNT_ACTIVE_MAX {
-            active.remove(own[0]);
+        if account_sessions.len() >= ACCOUNT_ACTIVE_MAX {
+            active.remove(account_sessions[0]);
         }
         if active.len() >= ACTIVE_MAX {
             let message = format!("The web UI already serves its maximum of {ACTIVE_MAX} browsers.");

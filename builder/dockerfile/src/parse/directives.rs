@@ -84,8 +84,9 @@ impl Directives {
 
 fn split_directive(line: &str) -> Option<(&'static str, &str)> {
     let (name, value) = line.trim().strip_prefix('#')?.split_once('=')?;
-    let name =
-        ["syntax", "escape", "check"].into_iter().find(|known| known.eq_ignore_ascii_case(name.trim()))?;
+    let name = ["syntax", "escape", "check"]
+        .into_iter()
+        .find(|directive| directive.eq_ignore_ascii_case(name.trim()))?;
     (!value.is_empty()).then_some((name, value.trim()))
 }
 

@@ -117,7 +117,7 @@ fn parse_statement(
         return Err(format!("the heredoc does not end; add a line with only {}, not indented", quote(name)));
     }
     let (keyword, _) = words::split_first(&statement.text);
-    if !KEYWORDS.iter().any(|known| known.eq_ignore_ascii_case(keyword)) {
+    if !KEYWORDS.iter().any(|candidate| candidate.eq_ignore_ascii_case(keyword)) {
         return Err(format!(
             "unknown instruction {}; {}",
             quote(keyword),

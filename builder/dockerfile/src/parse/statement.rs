@@ -48,14 +48,14 @@ impl Heredoc {
 
     /// Separates a line into redirections such as `<<EOF`, and the other words.
     pub fn extract(line: &str) -> (Vec<Self>, Vec<&str>) {
-        let (mut heredocs, mut others) = (Vec::new(), Vec::new());
+        let (mut heredocs, mut other_words) = (Vec::new(), Vec::new());
         let mut words = words::split_words(line, '\\');
         let mut in_arithmetic = false;
         while let Some(word) = words.next() {
             let operand = word.trim_start_matches(|c: char| c.is_ascii_digit()).strip_prefix("<<");
             let Some(operand) = operand.filter(|operand| !operand.contains('<') && !in_arithmetic) else {
                 in_arithmetic = (in_arithmetic || word.contains("$((")) && !word.contains("))");
-                others.push(word);
+                other_words.push(word);
                 continue;
             };
             let delimiter = match operand.strip_prefix('-').unwrap_or(operand) {
@@ -63,7 +63,7 @@ impl Heredoc {
                 delimiter => delimiter,
             };
             match words::unquote(delimiter, '\\') {
-                name if name.is_empty() => others.push(word),
+                name if name.is_empty() => other_words.push(word),
                 name => heredocs.push(Self {
                     name,
                     body: String::new(),
@@ -72,7 +72,7 @@ impl Heredoc {
                 }),
             }
         }
-        (heredocs, others)
+        (heredocs, other_words)
     }
 
     fn strip_tabs<'a>(&self, line: &'a str) -> &'a str {

@@ -34,8 +34,8 @@ pub fn evaluate_globals(build: &Build, file: &Dockerfile, errors: &mut Diagnosti
 
 /// The proxy variables in both upper and lower case, because programs disagree about which to read.
 pub fn proxies(options: &Options) -> BTreeMap<String, &str> {
-    let given = options.args.iter().filter(|(name, value)| is_proxy(name) && !value.is_empty());
-    given
+    let proxy_args = options.args.iter().filter(|(name, value)| is_proxy(name) && !value.is_empty());
+    proxy_args
         .flat_map(|(name, value)| {
             [name.to_uppercase(), name.to_lowercase()].map(|name| (name, value.as_str()))
         })
@@ -47,8 +47,8 @@ pub fn is_proxy(name: &str) -> bool {
 }
 
 pub fn source_date_epoch(build: &Build) -> Result<Option<i64>, String> {
-    let given = build.options.args.get(SOURCE_DATE_EPOCH).map(String::as_str);
-    let text = given.or(build.globals.get(SOURCE_DATE_EPOCH)).unwrap_or_default();
+    let build_arg = build.options.args.get(SOURCE_DATE_EPOCH).map(String::as_str);
+    let text = build_arg.or(build.globals.get(SOURCE_DATE_EPOCH)).unwrap_or_default();
     match text.parse() {
         Ok(seconds @ 0..=EPOCH_MAX) => Ok(Some(seconds)),
         _ if text.is_empty() => Ok(None),

@@ -85,13 +85,13 @@ fn parse_pattern(text: &str, parents: bool) -> Result<String, String> {
     if glob::has_wildcards(text) {
         glob::compile(text, false)?;
     }
-    let Some((root, below)) = text.split_once("/./").filter(|_| parents) else {
+    let Some((root, subpath)) = text.split_once("/./").filter(|_| parents) else {
         return Ok(path::relative(text));
     };
-    Ok(match (path::relative(root).as_str(), path::relative(below).as_str()) {
-        (".", below) => below.to_owned(),
+    Ok(match (path::relative(root).as_str(), path::relative(subpath).as_str()) {
+        (".", subpath) => subpath.to_owned(),
         (root, ".") => format!("{root}/./"),
-        (root, below) => format!("{root}/./{below}"),
+        (root, subpath) => format!("{root}/./{subpath}"),
     })
 }
 

@@ -43,7 +43,7 @@ struct MountOptions<'a> {
 
 impl<'a> MountOptions<'a> {
     fn expand(state: &'a State, fields: &'a MountFields) -> Result<Self, String> {
-        let known = OPTIONS.map(|(name, _)| name);
+        let option_names = OPTIONS.map(|(name, _)| name);
         let mut values = BTreeMap::new();
         for (key, value) in fields {
             let name = match key.as_str() {
@@ -51,8 +51,8 @@ impl<'a> MountOptions<'a> {
                 "dst" | "destination" => "target",
                 "ro" | "rw" | "readwrite" => "readonly",
                 "" => return Err("--mount has an empty option; remove the extra comma or space".to_owned()),
-                name if known.contains(&name) => name,
-                name => return Err(unknown("mount option", name, &known)),
+                name if option_names.contains(&name) => name,
+                name => return Err(unknown("mount option", name, &option_names)),
             };
             let mut value = match (name, value) {
                 ("from", Some(value)) => value.clone(),
@@ -187,7 +187,7 @@ fn parse_size(text: &str) -> Result<u64, String> {
     let prefix = unit.strip_suffix("ib").or(unit.strip_suffix('b')).unwrap_or(unit);
     match (
         number.trim().parse::<f64>(),
-        ["", "k", "m", "g", "t", "p"].iter().position(|known| *known == prefix),
+        ["", "k", "m", "g", "t", "p"].iter().position(|candidate| *candidate == prefix),
     ) {
         (Ok(number @ 0.0..), Some(power)) => Ok((number * (1u64 << (10 * power)) as f64) as u64),
         _ => Err(format!("invalid size {} in --mount; write it like `64m`", quote(text))),

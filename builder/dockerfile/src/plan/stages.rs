@@ -259,8 +259,8 @@ impl<'a> Resolver<'a> {
         find(self.stages, name)
             .or_else(|| (0..self.stages.len()).find(|index| self.name(*index) == name))
             .ok_or_else(|| {
-                let known: Vec<_> = (0..self.stages.len()).map(|index| self.name(index)).collect();
-                unknown(kind, name, &known.iter().map(String::as_str).collect::<Vec<_>>())
+                let stage_names: Vec<_> = (0..self.stages.len()).map(|index| self.name(index)).collect();
+                unknown(kind, name, &stage_names.iter().map(String::as_str).collect::<Vec<_>>())
             })
     }
 
@@ -280,7 +280,7 @@ impl<'a> Resolver<'a> {
 
 /// Of several stages with one name, the last wins.
 fn find(stages: &[StageDefinition], name: &str) -> Option<usize> {
-    stages
-        .iter()
-        .rposition(|stage| stage.from.name.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(name)))
+    stages.iter().rposition(|stage| {
+        stage.from.name.as_ref().is_some_and(|stage_name| stage_name.eq_ignore_ascii_case(name))
+    })
 }

@@ -48,7 +48,7 @@ pub fn check_signal(text: &str) -> Result<(), String> {
     let name = name.strip_prefix("SIG").unwrap_or(&name);
     let is_valid = match name.strip_prefix("RTMIN+").or(name.strip_prefix("RTMAX-")) {
         Some(offset) => matches!(offset.parse(), Ok(1..=15u8)),
-        None => matches!(text.parse(), Ok(1..=64u8)) || SIGNALS.split(' ').any(|known| known == name),
+        None => matches!(text.parse(), Ok(1..=64u8)) || SIGNALS.split(' ').any(|signal| signal == name),
     };
     if is_valid {
         Ok(())

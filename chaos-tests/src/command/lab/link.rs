@@ -63,8 +63,8 @@ impl LinkArgs {
             [all] if all == "all" && !self.one_way => {
                 let names = lab.names()?;
                 let pairs_from = |from: &String| {
-                    let others = names.iter().filter(|to| *to != from).cloned();
-                    others.map(|to| (from.clone(), to)).collect::<Vec<_>>()
+                    let peers = names.iter().filter(|to| *to != from).cloned();
+                    peers.map(|to| (from.clone(), to)).collect::<Vec<_>>()
                 };
                 Ok(names.iter().flat_map(pairs_from).collect())
             }

@@ -92,11 +92,11 @@ impl Cpu {
 
 /// Formats a node's clock offset as a status line.
 pub fn format_clock_offset(node: &str, ahead_ms: i64) -> String {
-    let by = short::format_duration(Duration::from_millis(ahead_ms.unsigned_abs()));
+    let offset = short::format_duration(Duration::from_millis(ahead_ms.unsigned_abs()));
     match ahead_ms {
         0 => format!("clock: {node} is in sync"),
-        1.. => format!("clock: {node} is {by} ahead"),
-        _ => format!("clock: {node} is {by} behind"),
+        1.. => format!("clock: {node} is {offset} ahead"),
+        _ => format!("clock: {node} is {offset} behind"),
     }
 }
 

@@ -53,8 +53,9 @@ fn create_target(link: &Path, private: &Path) -> Result<()> {
 
 /// The servers in a `resolv.conf`. Without any, resolvers use the local machine (`resolv.conf(5)`).
 fn servers(text: &str) -> Vec<SocketAddr> {
-    let listed = text.lines().filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next());
-    let mut addresses: Vec<IpAddr> = listed.filter_map(|address| address.parse().ok()).collect();
+    let nameservers =
+        text.lines().filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next());
+    let mut addresses: Vec<IpAddr> = nameservers.filter_map(|address| address.parse().ok()).collect();
     if addresses.is_empty() {
         addresses.push(Ipv4Addr::LOCALHOST.into());
     }

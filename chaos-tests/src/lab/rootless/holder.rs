@@ -140,7 +140,8 @@ impl HolderLock {
 fn find(base: &Path) -> Option<Process> {
     use std::os::unix::{ffi::OsStrExt, fs::MetadataExt};
     let is_owned_by_user = |process: &Process| {
-        fs::metadata(format!("/proc/{}", process.pid)).is_ok_and(|found| found.uid() == geteuid().as_raw())
+        fs::metadata(format!("/proc/{}", process.pid))
+            .is_ok_and(|metadata| metadata.uid() == geteuid().as_raw())
     };
     find_by_arguments(&[HOLDER_COMMAND.as_bytes(), base.as_os_str().as_bytes()])
         .into_iter()

@@ -275,7 +275,8 @@ fn exit_code(status: ExitStatus) -> ExitCode {
 pub(super) fn default_base_directory() -> PathBuf {
     let owned = |path: &Path| {
         use std::os::unix::fs::MetadataExt;
-        fs::metadata(path).is_ok_and(|found| found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw())
+        fs::metadata(path)
+            .is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == nix::unistd::geteuid().as_raw())
     };
     let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
     let home = std::env::var_os("HOME").map(PathBuf::from).filter(|path| owned(path));
@@ -291,8 +292,8 @@ pub(super) fn default_base_directory() -> PathBuf {
 fn ensure_user_directory(base: &Path) -> Result<()> {
     use std::os::unix::fs::MetadataExt;
     record::create_private_directory(base)?;
-    let found = fs::symlink_metadata(base).with_context(|| format!("cannot stat {}", base.display()))?;
-    if !found.is_dir() || found.uid() != nix::unistd::geteuid().as_raw() {
+    let metadata = fs::symlink_metadata(base).with_context(|| format!("cannot stat {}", base.display()))?;
+    if !metadata.is_dir() || metadata.uid() != nix::unistd::geteuid().as_raw() {
         bail!("{} belongs to another user; set RSWARM_LAB_DIR to a directory of your own", base.display());
     }
     Ok(())

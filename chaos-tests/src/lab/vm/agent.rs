@@ -136,14 +136,14 @@ impl Stream for UnixStream {
 /// Relays data between two connections until both directions are closed.
 pub(super) fn relay(one: impl Stream, other: impl Stream) -> Result<()> {
     let (mut one_out, mut other_in) = (one.duplicate()?, other.duplicate()?);
-    let back = thread::spawn(move || {
+    let reverse_copy = thread::spawn(move || {
         copy_until_eof(&mut other_in, &mut one_out);
         one_out.close(Shutdown::Write);
     });
     let (mut one, mut other) = (one, other);
     copy_until_eof(&mut one, &mut other);
     other.close(Shutdown::Write);
-    let _ = back.join();
+    let _ = reverse_copy.join();
     Ok(())
 }
 

@@ -199,8 +199,9 @@ fn configure_network(address: Ipv4Addr) -> Result<()> {
 fn wait_for_device(name: &str) -> Result<PathBuf> {
     let find = || {
         let devices = fs::read_dir("/dev").into_iter().flatten().flatten();
-        let mut named = devices.filter(|device| device.file_name().as_bytes().starts_with(name.as_bytes()));
-        named.next().map(|device| device.path())
+        let mut matching =
+            devices.filter(|device| device.file_name().as_bytes().starts_with(name.as_bytes()));
+        matching.next().map(|device| device.path())
     };
     let watcher = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)
         .context("cannot watch for devices")?;

@@ -124,10 +124,10 @@ pub fn missing() -> Option<String> {
     if missing.is_empty() {
         return None;
     }
-    let (what, packages): (Vec<_>, Vec<_>) = missing.into_iter().unzip();
+    let (descriptions, packages): (Vec<_>, Vec<_>) = missing.into_iter().unzip();
     Some(format!(
         "VM nodes need {}: on Debian, run `apt-get install {}`",
-        what.join(" and "),
+        descriptions.join(" and "),
         packages.join(" ")
     ))
 }
@@ -159,9 +159,9 @@ pub(super) fn prepare_lab(directory: &Path, record: &Record) -> Result<()> {
 }
 
 /// Whether both files exist and the first was modified later.
-fn is_newer(path: &Path, than: &Path) -> bool {
+fn is_newer(path: &Path, reference: &Path) -> bool {
     let modified = |path: &Path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
-    modified(path).zip(modified(than)).is_some_and(|(one, other)| one > other)
+    modified(path).zip(modified(reference)).is_some_and(|(one, other)| one > other)
 }
 
 /// The image that a lab's VMs boot from, in its directory. It holds modules of one kernel.

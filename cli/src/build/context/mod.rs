@@ -139,10 +139,10 @@ fn hash_missing(tree: &dyn Tree, entries: &mut Entries) -> Result<usize> {
     let threads =
         std::thread::available_parallelism().map_or(1, usize::from).min(HASH_THREADS_MAX).min(count);
     std::thread::scope(|scope| {
-        let others: Vec<_> =
+        let workers: Vec<_> =
             (1..threads).flat_map(|_| std::thread::Builder::new().spawn_scoped(scope, work)).collect();
         work()?;
-        others
+        workers
             .into_iter()
             .try_for_each(|thread| thread.join().map_err(|_| anyhow!("a hashing thread panicked"))?)
     })?;

@@ -89,9 +89,13 @@ impl Screen {
         };
         let detail = step.transferred().unwrap_or_else(|| step.status.reason.clone());
         let right = format!("  {} {:>5.1}s", truncate(&detail, width * 2 / 5), step.seconds());
-        let room = width.saturating_sub(right.width());
-        let left = truncate(&format!(" {mark} {}", step.status.name), room);
-        self.line(style, &format!("{left}{}{right}", " ".repeat(room.saturating_sub(left.width()))), width)
+        let available_width = width.saturating_sub(right.width());
+        let left = truncate(&format!(" {mark} {}", step.status.name), available_width);
+        self.line(
+            style,
+            &format!("{left}{}{right}", " ".repeat(available_width.saturating_sub(left.width()))),
+            width,
+        )
     }
 
     fn line(&self, style: u8, text: &str, width: usize) -> String {

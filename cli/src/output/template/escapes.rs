@@ -4,15 +4,15 @@
 /// since their string literals have their own escapes.
 pub fn expand_escapes(template: &str) -> String {
     let characters = |text: &str| text.replace("\\t", "\t").replace("\\n", "\n");
-    let (mut done, mut rest) = (String::new(), template);
+    let (mut expanded, mut rest) = (String::new(), template);
     while let Some(open) = rest.find("{{") {
         let (text, action) = rest.split_at(open);
         let (action, after) = action.split_at(action_length(action));
-        done += &characters(text);
-        done += action;
+        expanded += &characters(text);
+        expanded += action;
         rest = after;
     }
-    done + &characters(rest)
+    expanded + &characters(rest)
 }
 
 /// The length of the action at the start of `text`. A string literal may contain `}}`.

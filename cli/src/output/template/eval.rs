@@ -98,7 +98,7 @@ impl Evaluator<'_> {
     fn eval_range(
         &mut self,
         pipe: &Pipeline,
-        then: &Block,
+        body: &Block,
         other: &Block,
         dot: &Value,
     ) -> Result<ControlFlow, ExecError> {
@@ -109,8 +109,8 @@ impl Evaluator<'_> {
             Value::Map(values) => values.into_iter().map(|(key, value)| (Value::Str(key), value)).collect(),
             Value::Int(count) => (0..count).map(|i| (Value::Int(i), Value::Int(i))).collect(),
             other => {
-                let why = format!("range can't iterate over {other}");
-                return Err(self.error(pipe.offset, &self.pipeline_source(pipe), &why));
+                let reason = format!("range can't iterate over {other}");
+                return Err(self.error(pipe.offset, &self.pipeline_source(pipe), &reason));
             }
         };
         if items.is_empty() {
@@ -126,7 +126,7 @@ impl Evaluator<'_> {
                 }
                 _ => {}
             }
-            let flow = self.eval_block(then, &item)?;
+            let flow = self.eval_block(body, &item)?;
             self.variables.truncate(scope);
             if flow == ControlFlow::Break {
                 break;
@@ -182,8 +182,8 @@ impl Evaluator<'_> {
         let short =
             |value: &Value| (name == "and" && value.is_empty()) || (name == "or" && !value.is_empty());
         let mut arguments = Vec::new();
-        for word in rest {
-            let value = self.eval_operand(word, dot)?;
+        for operand in rest {
+            let value = self.eval_operand(operand, dot)?;
             if short(&value) {
                 return Ok(value);
             }
@@ -191,7 +191,7 @@ impl Evaluator<'_> {
         }
         arguments.extend(last);
         functions::call(name, &arguments, self.is_header)
-            .map_err(|why| self.error(first.offset, name, &format!("error calling {name}: {why}")))
+            .map_err(|reason| self.error(first.offset, name, &format!("error calling {name}: {reason}")))
     }
 
     fn eval_operand(&mut self, operand: &Operand, dot: &Value) -> Result<Value, ExecError> {
@@ -206,8 +206,8 @@ impl Evaluator<'_> {
             {
                 Some((_, value)) => value.clone(),
                 None => {
-                    let why = format!("undefined variable \"${name}\"");
-                    return Err(self.error(operand.offset, &operand_source(operand), &why));
+                    let reason = format!("undefined variable \"${name}\"");
+                    return Err(self.error(operand.offset, &operand_source(operand), &reason));
                 }
             },
             OperandKind::Function(_) => return self.command(std::slice::from_ref(operand), None, dot),
@@ -221,8 +221,8 @@ impl Evaluator<'_> {
 
     fn eval_field(&self, value: Value, name: &str, operand: &Operand) -> Result<Value, ExecError> {
         let missing = |kind: &str| {
-            let why = format!("can't evaluate field {name} in type {kind}");
-            Err(self.error(operand.offset, &operand_source(operand), &why))
+            let reason = format!("can't evaluate field {name} in type {kind}");
+            Err(self.error(operand.offset, &operand_source(operand), &reason))
         };
         match value {
             Value::Struct(object) => match object.template_field(name) {
@@ -231,8 +231,8 @@ impl Evaluator<'_> {
             },
             Value::Map(mut values) => Ok(values.remove(name).unwrap_or(Value::Nil)),
             Value::Nil => {
-                let why = format!("nil has no field {name}; guard it with {{{{with}}}} or {{{{if}}}}");
-                Err(self.error(operand.offset, &operand_source(operand), &why))
+                let reason = format!("nil has no field {name}; guard it with {{{{with}}}} or {{{{if}}}}");
+                Err(self.error(operand.offset, &operand_source(operand), &reason))
             }
             Value::List(_) => missing("list"),
             Value::Str(_) => missing("string"),
@@ -248,8 +248,8 @@ impl Evaluator<'_> {
         pipe.commands.iter().flatten().map(operand_source).collect::<Vec<_>>().join(" ")
     }
 
-    fn error(&self, at: usize, what: &str, why: &str) -> ExecError {
-        ExecError::new(self.source, at, what, why)
+    fn error(&self, at: usize, expression: &str, reason: &str) -> ExecError {
+        ExecError::new(self.source, at, expression, reason)
     }
 }
 

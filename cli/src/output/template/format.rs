@@ -72,9 +72,9 @@ pub(super) fn printf(format: &str, values: &[Value]) -> String {
             },
         }
     }
-    let rest: Vec<String> = values.map(|value| format!("{}={value}", kind(value))).collect();
-    if !rest.is_empty() {
-        write!(out, "%!(EXTRA {})", rest.join(", ")).expect("writing to a String cannot fail");
+    let extra_values: Vec<String> = values.map(|value| format!("{}={value}", kind(value))).collect();
+    if !extra_values.is_empty() {
+        write!(out, "%!(EXTRA {})", extra_values.join(", ")).expect("writing to a String cannot fail");
     }
     out
 }
@@ -89,10 +89,10 @@ fn format_value(verb: char, spec: &FormatSpec, value: &Value) -> String {
     };
     let hash =
         |prefix: &str, digits: String| if spec.alternate_form { format!("{prefix}{digits}") } else { digits };
-    let whole = |number: i64, digits: String| sign(number < 0, digits);
+    let format_integer = |number: i64, digits: String| sign(number < 0, digits);
     match (verb, value) {
         ('v', Value::Int(number)) | ('d', Value::Int(number)) => {
-            whole(*number, number.unsigned_abs().to_string())
+            format_integer(*number, number.unsigned_abs().to_string())
         }
         ('d', Value::Duration(duration)) => duration.as_nanos().to_string(),
         ('v' | 's', Value::Str(text)) => match spec.precision {
@@ -106,10 +106,16 @@ fn format_value(verb: char, spec: &FormatSpec, value: &Value) -> String {
         ) => value.to_string(),
         ('q', Value::Str(text)) => format!("{text:?}"),
         ('t', Value::Bool(yes)) => yes.to_string(),
-        ('x', Value::Int(number)) => whole(*number, hash("0x", format!("{:x}", number.unsigned_abs()))),
-        ('X', Value::Int(number)) => whole(*number, hash("0X", format!("{:X}", number.unsigned_abs()))),
-        ('o', Value::Int(number)) => whole(*number, hash("0", format!("{:o}", number.unsigned_abs()))),
-        ('b', Value::Int(number)) => whole(*number, format!("{:b}", number.unsigned_abs())),
+        ('x', Value::Int(number)) => {
+            format_integer(*number, hash("0x", format!("{:x}", number.unsigned_abs())))
+        }
+        ('X', Value::Int(number)) => {
+            format_integer(*number, hash("0X", format!("{:X}", number.unsigned_abs())))
+        }
+        ('o', Value::Int(number)) => {
+            format_integer(*number, hash("0", format!("{:o}", number.unsigned_abs())))
+        }
+        ('b', Value::Int(number)) => format_integer(*number, format!("{:b}", number.unsigned_abs())),
         ('c', Value::Int(number)) => u32::try_from(*number)
             .ok()
             .and_then(char::from_u32)

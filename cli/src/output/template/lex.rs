@@ -113,7 +113,7 @@ fn lex_action(
 
 fn lex_token(source: &str, at: usize) -> Result<(usize, Token), SyntaxError> {
     let rest = &source[at..];
-    let error = |why: &str| Err(SyntaxError::new(source, at, why));
+    let error = |reason: &str| Err(SyntaxError::new(source, at, reason));
     let name = |from: usize| {
         rest[from..].find(|c: char| !c.is_alphanumeric() && c != '_').map_or(rest.len(), |n| n + from)
     };
@@ -157,11 +157,11 @@ fn lex_number(source: &str, at: usize) -> Result<(usize, Token), SyntaxError> {
         })
         .map_or(rest.len(), |(index, _)| index);
     let digits = rest[..end].replace('_', "");
-    let whole = match digits.strip_prefix("0x") {
+    let integer = match digits.strip_prefix("0x") {
         Some(digits) => i64::from_str_radix(digits, 16).ok(),
         None => digits.parse().ok(),
     };
-    let token = whole.map(Token::Int).or_else(|| digits.parse().ok().map(Token::Float));
+    let token = integer.map(Token::Int).or_else(|| digits.parse().ok().map(Token::Float));
     match token {
         Some(token) => Ok((end, token)),
         None => Err(SyntaxError::new(source, at, &format!("bad number {:?}", &rest[..end]))),

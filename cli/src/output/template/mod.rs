@@ -60,14 +60,18 @@ impl fmt::Display for Position {
 }
 
 impl SyntaxError {
-    fn new(source: &str, at: usize, why: &str) -> Self {
-        Self { position: Position::from_offset(source, at), reason: why.into() }
+    fn new(source: &str, at: usize, reason: &str) -> Self {
+        Self { position: Position::from_offset(source, at), reason: reason.into() }
     }
 }
 
 impl ExecError {
-    fn new(source: &str, at: usize, what: &str, why: &str) -> Self {
-        Self { position: Position::from_offset(source, at), expression: what.into(), reason: why.into() }
+    fn new(source: &str, at: usize, expression: &str, reason: &str) -> Self {
+        Self {
+            position: Position::from_offset(source, at),
+            expression: expression.into(),
+            reason: reason.into(),
+        }
     }
 }
 

@@ -110,16 +110,16 @@ impl Parser<'_> {
         token
     }
 
-    fn error(&self, why: &str) -> SyntaxError {
-        SyntaxError::new(self.source, self.current_offset(), why)
+    fn error(&self, reason: &str) -> SyntaxError {
+        SyntaxError::new(self.source, self.current_offset(), reason)
     }
 
-    fn expect_token(&mut self, token: &Token, what: &str) -> Result<(), SyntaxError> {
+    fn expect_token(&mut self, token: &Token, expected: &str) -> Result<(), SyntaxError> {
         if self.peek() == Some(token) {
             self.next += 1;
             return Ok(());
         }
-        Err(self.error(&format!("expected {what}")))
+        Err(self.error(&format!("expected {expected}")))
     }
 
     fn close(&mut self) -> Result<(), SyntaxError> {
@@ -161,7 +161,7 @@ impl Parser<'_> {
                 return Ok(Some(BlockTerminator::Block));
             }
             "else" => {
-                let follows = match self.peek().cloned() {
+                let chained = match self.peek().cloned() {
                     Some(Token::Word(word)) if word == "if" || word == "with" => {
                         self.next += 1;
                         Some((at, Token::Word(word)))
@@ -171,7 +171,7 @@ impl Parser<'_> {
                         None
                     }
                 };
-                return Ok(Some(BlockTerminator::Else(follows)));
+                return Ok(Some(BlockTerminator::Else(chained)));
             }
             "if" | "with" | "range" => {
                 let node = self.parse_control(&word)?;

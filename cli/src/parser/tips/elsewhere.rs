@@ -51,14 +51,14 @@ pub fn suggest_top_level(root: &Command, path: &str, unknown: &str) -> Option<St
 pub fn suggest_in_groups(root: &Command, unknown: &str) -> Option<String> {
     // Lab commands act on simulated machines, so they are never suggested.
     let groups = root.get_subcommands().filter(|group| !group.is_hide_set() && group.get_name() != "lab");
-    let found: Vec<String> = groups
+    let suggestions: Vec<String> = groups
         .filter_map(|group| {
             let command = find_subcommand(group, unknown)
                 .or_else(|| find_subcommand(group, canonical_name(unknown)))?;
             Some(format!("`{} {}`", group.get_name(), command.get_name()))
         })
         .collect();
-    match found.as_slice() {
+    match suggestions.as_slice() {
         [] => None,
         [one] => Some(format!("did you mean {one}?")),
         [first @ .., last] => Some(format!("did you mean {} or {last}?", first.join(", "))),

@@ -131,8 +131,8 @@ fn is_applicable(tip: &str, command: &Command) -> bool {
     let named = tip.split('`').skip(1).step_by(2).filter_map(|code| code.strip_prefix("--"));
     let names: Vec<&str> = command.get_arguments().filter_map(Arg::get_long).collect();
     // `service update` has `--mount-add` for `--mount`.
-    let has = |named: &str| names.iter().any(|name| name.starts_with(named));
-    named.filter_map(|code| code.split([' ', '=']).next()).all(has)
+    let has_option = |named: &str| names.iter().any(|name| name.starts_with(named));
+    named.filter_map(|code| code.split([' ', '=']).next()).all(has_option)
 }
 
 /// Parses a table of tips. Each row has a command or group, the words that can follow it, and the tip.

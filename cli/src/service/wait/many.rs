@@ -201,22 +201,22 @@ type PendingServices = BTreeMap<usize, (WaitTarget, pb::ServiceProgress)>;
 
 /// The lines about a service and its tasks.
 fn service_lines((service, last): &(WaitTarget, pb::ServiceProgress)) -> Vec<String> {
-    let wanted = if service.request.revision == 0 { "running" } else { "up to date" };
-    progress_lines(&service.name, last, service.request.removal, wanted)
+    let state_label = if service.request.revision == 0 { "running" } else { "up to date" };
+    progress_lines(&service.name, last, service.request.removal, state_label)
 }
 
 /// The lines for all services, including their tasks if they fit.
 fn render_frame(waiting: &PendingServices, max_lines: usize) -> Vec<String> {
     let reported = waiting.values().filter(|(_, last)| last.state() != State::Unspecified);
-    let each: Vec<Vec<String>> = reported.map(service_lines).collect();
-    if each.iter().map(Vec::len).sum::<usize>() <= max_lines {
-        return each.concat();
+    let blocks: Vec<Vec<String>> = reported.map(service_lines).collect();
+    if blocks.iter().map(Vec::len).sum::<usize>() <= max_lines {
+        return blocks.concat();
     }
-    let more = each.len().saturating_sub(max_lines);
-    let mut heads: Vec<String> = each.into_iter().filter_map(|lines| lines.into_iter().next()).collect();
+    let omitted = blocks.len().saturating_sub(max_lines);
+    let mut heads: Vec<String> = blocks.into_iter().filter_map(|lines| lines.into_iter().next()).collect();
     heads.truncate(max_lines);
-    if more > 0 {
-        heads.push(format!("and {more} more"));
+    if omitted > 0 {
+        heads.push(format!("and {omitted} more"));
     }
     heads
 }

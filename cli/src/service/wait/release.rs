@@ -25,8 +25,8 @@ pub async fn release(
     if options.detach || number == 0 || canaries.awaits_promotion {
         return Ok(());
     }
-    let fail = |exit, what: String| {
-        let failure = Failure::new(exit, format!("release {number} of `{owner}` {what}"));
+    let fail = |exit, message: String| {
+        let failure = Failure::new(exit, format!("release {number} of `{owner}` {message}"));
         Err(failure.with_help(format!("see `rswarm stack history {owner}`")))
     };
     let mut retries = RetryState::default();

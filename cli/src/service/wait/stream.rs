@@ -31,11 +31,11 @@ impl RetryState {
             return Err(failure_from_status(status));
         }
         if self.failing_since.get_or_insert_with(Instant::now).elapsed() > CONTACT_TIMEOUT {
-            let what = format!(
+            let message = format!(
                 "the request was accepted, but its outcome is not known: lost contact with the cluster: {}",
                 failure_from_status(status)
             );
-            return Err(Failure::new(ExitStatus::TimedOut, what).with_help("see `rswarm status`"));
+            return Err(Failure::new(ExitStatus::TimedOut, message).with_help("see `rswarm status`"));
         }
         tokio::time::sleep(RETRY_DELAY).await;
         Ok(())
@@ -56,10 +56,10 @@ pub(super) fn progress_stream(
     let next = |watch: Option<ServiceWatch>| async move {
         let mut watch = watch?;
         let message = watch.next().await;
-        let continues = |it: &pb::ServiceProgress| {
+        let is_in_progress = |it: &pb::ServiceProgress| {
             matches!(it.state(), State::Unspecified | State::Converging | State::Running)
         };
-        let watch = Some(watch).filter(|_| message.as_ref().is_ok_and(continues));
+        let watch = Some(watch).filter(|_| message.as_ref().is_ok_and(is_in_progress));
         Some((message, watch))
     };
     stream::unfold(Some(ServiceWatch { client, request, stream: None }), next).boxed_local()

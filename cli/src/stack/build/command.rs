@@ -51,14 +51,14 @@ impl ComposeBuild {
         source.set_name(name);
         let project = source.load(cx)?;
         source.print_diagnostics(cx, &project.diagnostics)?;
-        let (wanted, mut builds) = (self.wanted_services(&project, name)?, source.read(name)?.builds);
+        let (selected, mut builds) = (self.wanted_services(&project, name)?, source.read(name)?.builds);
         for build in builds.values_mut() {
             self.apply_flags(&source, &mut build.spec)?;
         }
         for key in self.services.iter().filter(|key| !builds.contains_key(&service_name(name, key))) {
             cx.print_warnings(&[format!("`{}` has no `build` section", sanitize_for_display(key))])?;
         }
-        let order = jobs::plan(cx, &source, &builds, &wanted)?;
+        let order = jobs::plan(cx, &source, &builds, &selected)?;
         if order.rounds.is_empty() {
             return Ok(cx.print_warnings(&["no services to build".to_owned()])?);
         }
@@ -68,17 +68,17 @@ impl ComposeBuild {
         for (image, result) in results.iter().filter(|_| !self.quiet) {
             writeln!(cx.out, "{image}@{}", result.digest)?;
         }
-        if self.push { self.push_images(cx, &order, name, &wanted).await } else { Ok(()) }
+        if self.push { self.push_images(cx, &order, name, &selected).await } else { Ok(()) }
     }
 
     fn wanted_services(&self, project: &Project, name: &str) -> Result<BTreeSet<String>, Failure> {
         let entries = project.root.get("services").into_iter().flat_map(|services| services.entries());
         let enabled: BTreeSet<String> = entries.map(|(key, _)| service_name(name, &key.name)).collect();
-        let named: BTreeSet<String> = self.services.iter().map(|key| service_name(name, key)).collect();
-        if let Some(unknown) = named.difference(&enabled).next() {
+        let requested: BTreeSet<String> = self.services.iter().map(|key| service_name(name, key)).collect();
+        if let Some(unknown) = requested.difference(&enabled).next() {
             return Err(no_such_service(name, unknown, enabled.iter()));
         }
-        Ok(if named.is_empty() { enabled } else { named })
+        Ok(if requested.is_empty() { enabled } else { requested })
     }
 
     fn apply_flags(&self, source: &ProjectSource, spec: &mut BuildSpec) -> Result<()> {
@@ -97,16 +97,16 @@ impl ComposeBuild {
         Ok(())
     }
 
-    /// Pushes the names that the `wanted` services set. Default names and mere contexts are not published.
+    /// Pushes the names that the `selected` services set. Default names and mere contexts are not published.
     async fn push_images(
         &self,
         cx: &mut Context,
         order: &BuildOrder<'_>,
         project: &str,
-        wanted: &BTreeSet<String>,
+        selected: &BTreeSet<String>,
     ) -> Result<()> {
         let mut names = BTreeSet::new();
-        for build in order.builds().filter(|build| wanted.contains(&service_name(project, &build.key))) {
+        for build in order.builds().filter(|build| selected.contains(&service_name(project, &build.key))) {
             names.extend(build.has_image.then_some(&build.image).into_iter().chain(&build.tags));
             if !build.has_image && build.tags.is_empty() {
                 cx.print_warnings(&[format!(

@@ -97,9 +97,10 @@ impl DeployedImages {
         };
         let mut tagged = self.find_tagged(client, name).await?;
         if !self.is_built_here(deployed) {
-            let listed = client.local.list_images(pb::ListImagesRequest {}).await.into_message()?.images;
+            let local_images =
+                client.local.list_images(pb::ListImagesRequest {}).await.into_message()?.images;
             let created = |built: &BuiltImage| {
-                Some(listed.iter().find(|image| image.digest == built.digest)?.created_at_ms)
+                Some(local_images.iter().find(|image| image.digest == built.digest)?.created_at_ms)
             };
             tagged = tagged.filter(|tagged| {
                 created(tagged).zip(created(deployed)).is_some_and(|(new, old)| new > old.max(updated_at.0))
@@ -132,8 +133,8 @@ impl DeployedImages {
 
     async fn find_tagged(&self, client: &mut Client, name: &str) -> Result<Option<BuiltImage>> {
         // `inspect_images` has no separate error code for a missing image.
-        let listed = client.local.list_images(pb::ListImagesRequest {}).await.into_message()?.images;
-        if !listed.iter().flat_map(|image| &image.references).any(|it| canonical_name(it) == name) {
+        let local_images = client.local.list_images(pb::ListImagesRequest {}).await.into_message()?.images;
+        if !local_images.iter().flat_map(|image| &image.references).any(|it| canonical_name(it) == name) {
             return Ok(None);
         }
         let request = pb::InspectImagesRequest { names: vec![name.to_owned()] };

@@ -12,14 +12,14 @@ use rswarm_formats::short::host_address_text;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Orders the builds of the `wanted` services, prints their warnings, and reports all of their errors together.
+/// Orders the builds of the `selected` services, prints their warnings, and reports all of their errors together.
 pub(super) fn plan<'a>(
     cx: &mut crate::Context,
     source: &ProjectSource,
-    all: &'a BTreeMap<String, Build>,
-    wanted: &BTreeSet<String>,
+    all_builds: &'a BTreeMap<String, Build>,
+    selected: &BTreeSet<String>,
 ) -> Result<BuildOrder<'a>> {
-    let order = BuildOrder::new(all, wanted);
+    let order = BuildOrder::new(all_builds, selected);
     let mut diagnostics = order.diagnostics.clone();
     for build in order.builds() {
         let error = check_inputs(source.base_directory(), &build.spec).err();
@@ -34,13 +34,13 @@ pub(super) fn plan<'a>(
 pub(super) async fn run(
     client: &Client,
     directory: &Path,
-    all: &BTreeMap<String, Build>,
+    all_builds: &BTreeMap<String, Build>,
     order: &BuildOrder<'_>,
     progress: Progress,
 ) -> Result<BTreeMap<String, pb::BuildResult>> {
     let mut results = BTreeMap::<String, pb::BuildResult>::new();
     for round in &order.rounds {
-        let image_of = |service: &str| results[&all[service].image].digest.clone();
+        let image_of = |service: &str| results[&all_builds[service].image].digest.clone();
         let jobs = round.iter().map(|group| job(directory, group, image_of)).collect();
         for (group, result) in round.iter().zip(run_jobs(client, jobs, progress).await?) {
             results.extend(group.iter().map(|build| (build.image.clone(), result.clone())));
@@ -58,14 +58,14 @@ pub(super) async fn run(
 
 /// Checks that the files of a build exist, so that a typo does not surface after minutes of other builds.
 fn check_inputs(directory: &Path, spec: &BuildSpec) -> Result<(), String> {
-    let check = |what: &str, path: &Path, is_directory: bool| {
-        let why = match directory.join(path).metadata() {
+    let check = |label: &str, path: &Path, is_directory: bool| {
+        let reason = match directory.join(path).metadata() {
             Ok(found) if found.is_dir() == is_directory => return Ok(()),
             Ok(_) if is_directory => "not a directory".to_owned(),
             Ok(_) => "it is a directory".to_owned(),
             Err(error) => error.to_string(),
         };
-        Err(format!("cannot read the {what} `{}`: {why}", path.to_string_lossy().escape_debug()))
+        Err(format!("cannot read the {label} `{}`: {reason}", path.to_string_lossy().escape_debug()))
     };
     let additional = spec.additional_contexts.values().filter_map(|context| match context {
         AdditionalContext::Files(context) => Some(context),

@@ -85,20 +85,20 @@ impl<'a> ProjectBuilds<'a> {
         }
         let (deployed, mut notes) = (DeployedImages::fetch(client, stack).await?, Vec::new());
         for (service, image, build) in users {
-            let own = self.selected.builds.get(service);
-            let found = match own {
+            let own_build = self.selected.builds.get(service);
+            let found = match own_build {
                 // Nobody chose the default name, so a registry's image of that name is unrelated.
-                Some(own) if !own.has_image => {
+                Some(own_build) if !own_build.has_image => {
                     let found = deployed.find_any(client, service, image).await?;
                     let help = "run `rswarm up --build`, or `rswarm compose build` first";
-                    Some(found.ok_or_else(|| never_built(own).with_help(help))?)
+                    Some(found.ok_or_else(|| never_built(own_build).with_help(help))?)
                 }
                 _ if resolves_images => None,
                 _ if build.has_image => deployed.find(client, service, image).await?,
                 _ => deployed.find_any(client, service, image).await?,
             };
-            if let Some(own) = own.filter(|own| own.has_image) {
-                let [key, image] = [&own.key, image].map(|text| sanitize_for_display(text));
+            if let Some(own_build) = own_build.filter(|own_build| own_build.has_image) {
+                let [key, image] = [&own_build.key, image].map(|text| sanitize_for_display(text));
                 notes.push(match &found {
                     Some(found) if !deployed.is_built_here(found) => format!(
                         "Note: {key} keeps the {image} that another node built; add `--build` to build and deploy it from here"
@@ -109,7 +109,7 @@ impl<'a> ProjectBuilds<'a> {
                     ),
                     None => format!("Note: {key} uses the existing image {image}; add `--build` to build it"),
                 });
-                self.unbuilt.extend(found.is_none().then_some(own));
+                self.unbuilt.extend(found.is_none().then_some(own_build));
             }
             self.images.extend(found.map(|found| (service.clone(), found)));
         }
@@ -142,8 +142,10 @@ impl<'a> ProjectBuilds<'a> {
     ) -> Result<Vec<String>> {
         let (deployed, mut warnings) = (DeployedImages::fetch(client, stack).await?, Vec::new());
         for (service, image, build) in self.users_of(self.order.builds()) {
-            let (found, effect) = match deployed.find_any(client, service, image).await? {
-                Some(found) => (found, "uses the existing image, without later changes to its source files"),
+            let (resolved, effect) = match deployed.find_any(client, service, image).await? {
+                Some(resolved) => {
+                    (resolved, "uses the existing image, without later changes to its source files")
+                }
                 None if saves_plan => {
                     let help = "`--plan-out` builds nothing; run `rswarm compose build` first";
                     return Err(never_built(build).with_help(help).into());
@@ -153,7 +155,7 @@ impl<'a> ProjectBuilds<'a> {
             warnings.push(format!(
                 "{image} would be built for {service}; a dry run builds nothing, so the plan {effect}"
             ));
-            self.images.insert(service.clone(), found);
+            self.images.insert(service.clone(), resolved);
         }
         Ok(warnings)
     }
@@ -192,9 +194,9 @@ impl<'a> ProjectBuilds<'a> {
     pub(super) async fn explain(&self, client: &mut Client, mut error: anyhow::Error) -> anyhow::Error {
         let Some(failure) = error.downcast_mut::<Failure>() else { return error };
         for build in self.unbuilt.iter().filter(|_| failure.exit_status != ExitStatus::Interrupted) {
-            let found =
+            let lookup =
                 client.diagnostics.look_up_image(pb::LookUpRequest { name: build.image.clone() }).await;
-            if found.is_ok_and(|found| !found.get_ref().why.is_empty()) {
+            if lookup.is_ok_and(|lookup| !lookup.get_ref().why.is_empty()) {
                 let help = format!("image {} was not found; add `--build` to build it", build.image);
                 *failure = failure.clone().with_help(help);
                 break;

@@ -94,8 +94,8 @@ struct OpenFile {
 impl OpenFiles {
     /// Returns a control file of `group`, opening it on first use.
     fn get(&mut self, group: &Cgroup, controller: &'static str, name: &'static str) -> Option<&File> {
-        let known = self.0.iter().position(|open| (open.controller, open.name) == (controller, name));
-        let index = match known {
+        let cached_index = self.0.iter().position(|open| (open.controller, open.name) == (controller, name));
+        let index = match cached_index {
             Some(index) => index,
             None => {
                 let file = match File::open(group.controller_dir(controller)?.join(name)) {
@@ -225,14 +225,18 @@ impl UsageReader<'_> {
 
     /// Pressure stall information (PSI); `None` if the kernel does not report it.
     pub fn pressure(&mut self) -> Option<Pressure> {
-        let mut of = |file| {
+        let mut read_pressure = |file| {
             let text = self.read("", file);
             let average =
                 text.lines().find_map(|line| line.strip_prefix("some avg10="))?.split(' ').next()?;
             // The value always has two decimal places.
             average.replace('.', "").parse().ok()
         };
-        Some(Pressure { cpu: of("cpu.pressure")?, memory: of("memory.pressure")?, io: of("io.pressure")? })
+        Some(Pressure {
+            cpu: read_pressure("cpu.pressure")?,
+            memory: read_pressure("memory.pressure")?,
+            io: read_pressure("io.pressure")?,
+        })
     }
 
     /// Whether all processes in the cgroup are frozen.
@@ -269,13 +273,13 @@ impl UsageReader<'_> {
 
 /// Parses the values of the given keys from `name value` lines. A missing key yields 0.
 fn parse_stat_fields<const N: usize>(text: &str, names: [&str; N]) -> [u64; N] {
-    let mut found = [0; N];
+    let mut values = [0; N];
     for (name, value) in text.lines().filter_map(|line| line.split_once(' ')) {
-        if let Some(index) = names.iter().position(|wanted| *wanted == name) {
-            found[index] = parse_number(value).unwrap_or(0);
+        if let Some(index) = names.iter().position(|candidate| *candidate == name) {
+            values[index] = parse_number(value).unwrap_or(0);
         }
     }
-    found
+    values
 }
 
 /// The sum, over all disks, of the number that follows `key` on each line.

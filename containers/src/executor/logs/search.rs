@@ -88,9 +88,9 @@ impl Search<'_> {
         // It would also miss text that an escape sequence splits, so each record with one is a candidate.
         let mut escape = memchr(ESCAPE, records);
         while !records.is_empty() {
-            let plain = &records[..escape.unwrap_or(records.len())];
+            let plain_prefix = &records[..escape.unwrap_or(records.len())];
             let candidate =
-                if can_skip { self.filter.pattern.find_candidate(plain).or(escape) } else { Some(0) };
+                if can_skip { self.filter.pattern.find_candidate(plain_prefix).or(escape) } else { Some(0) };
             let Some(at) = candidate else { break };
             let Some(length) = memchr(b'\n', &records[at..]) else { break };
             let start = memrchr(b'\n', &records[..at]).map_or(0, |before| before + 1);

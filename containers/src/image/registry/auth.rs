@@ -18,9 +18,9 @@ pub struct Challenge {
 
 /// Parses a `WWW-Authenticate` header. Invalid parts are left out.
 pub fn parse_challenges(header: &str) -> Vec<Challenge> {
-    let mut found: Vec<Challenge> = Vec::new();
+    let mut challenges: Vec<Challenge> = Vec::new();
     if header.len() > HEADER_MAX {
-        return found;
+        return challenges;
     }
     let mut rest = header;
     loop {
@@ -32,17 +32,17 @@ pub fn parse_challenges(header: &str) -> Vec<Challenge> {
             let mut skipped = after.chars();
             match skipped.next() {
                 Some(_) => rest = skipped.as_str(),
-                None => return found,
+                None => return challenges,
             }
             continue;
         }
         let Some(value) = after.trim_start_matches([' ', '\t']).strip_prefix('=') else {
-            found.push(Challenge { scheme: token.to_ascii_lowercase(), ..Challenge::default() });
+            challenges.push(Challenge { scheme: token.to_ascii_lowercase(), ..Challenge::default() });
             rest = after;
             continue;
         };
         let (value, after) = split_param_value(value.trim_start_matches([' ', '\t']));
-        if let Some(challenge) = found.last_mut() {
+        if let Some(challenge) = challenges.last_mut() {
             challenge.params.insert(token.to_ascii_lowercase(), value);
         }
         rest = after;

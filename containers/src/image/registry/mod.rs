@@ -191,8 +191,8 @@ impl RepositoryClient {
         self.call(&Method::PUT, self.url("manifests", tag), &headers, Some(&body)).await.map(drop)
     }
 
-    fn url(&self, what: &str, which: &str) -> String {
-        format!("{}/v2/{}/{what}/{which}", self.base_url, self.repository)
+    fn url(&self, kind: &str, reference: &str) -> String {
+        format!("{}/v2/{}/{kind}/{reference}", self.base_url, self.repository)
     }
 
     /// The credentials in use.
@@ -250,8 +250,9 @@ impl RepositoryClient {
             if is_same_origin && let Some(authorization) = self.authorization() {
                 request.headers_mut().insert(AUTHORIZATION, authorization);
             }
-            let more = body.map_or(Duration::ZERO, |body| Duration::from_secs(body.size() / UPLOAD_RATE_MIN));
-            let response = self.http.send(request, more).await?;
+            let upload_time =
+                body.map_or(Duration::ZERO, |body| Duration::from_secs(body.size() / UPLOAD_RATE_MIN));
+            let response = self.http.send(request, upload_time).await?;
             match response.status() {
                 status if status.is_success() => return Ok(response),
                 status if status.is_redirection() && body.is_none() => {

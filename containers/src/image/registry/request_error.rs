@@ -95,12 +95,12 @@ const ERROR_MESSAGE_KEYS: [&str; 5] = ["details", "detail", "error_description",
 pub fn error_detail(body: &[u8]) -> Option<String> {
     let error_message = match serde_json::from_slice::<ErrorResponse>(body) {
         Ok(ErrorResponse { errors }) => {
-            let one = |error: &ErrorDetail| match (&*error.message, &*error.code) {
+            let format_error = |error: &ErrorDetail| match (&*error.message, &*error.code) {
                 ("", code) => code.to_owned(),
                 (message, "") => message.to_owned(),
                 (message, code) => format!("{message} ({code})"),
             };
-            errors.iter().take(5).map(one).collect::<Vec<_>>().join(", ")
+            errors.iter().take(5).map(format_error).collect::<Vec<_>>().join(", ")
         }
         Err(_) => {
             let response: Map<String, Value> = serde_json::from_slice(body).ok()?;

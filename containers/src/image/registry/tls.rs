@@ -17,11 +17,11 @@ use crate::image::{RegistrySettings, Result, rejected_error};
 pub fn client_config(host: &str, registries: &RegistrySettings) -> Result<Option<Arc<ClientConfig>>> {
     let mut roots = native_roots().clone();
     if let Some(path) = registries.ca_files.get(host) {
-        let what = || format!("the certificate {} of registry {host}", path.display());
-        let Ok(pem) = std::fs::read(path) else { return rejected_error(what(), "cannot read the file") };
-        let own: Vec<_> = CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok).collect();
-        if own.is_empty() || own.into_iter().any(|own| roots.add(own).is_err()) {
-            return rejected_error(what(), "not a PEM certificate");
+        let subject = || format!("the certificate {} of registry {host}", path.display());
+        let Ok(pem) = std::fs::read(path) else { return rejected_error(subject(), "cannot read the file") };
+        let custom_ca: Vec<_> = CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok).collect();
+        if custom_ca.is_empty() || custom_ca.into_iter().any(|custom_ca| roots.add(custom_ca).is_err()) {
+            return rejected_error(subject(), "not a PEM certificate");
         }
     }
     let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
@@ -60,9 +60,9 @@ impl CertVerifier {
     /// Whether a certificate has the same name and public key as a trusted certificate. The server must still prove
     /// that it holds the private key.
     fn is_trusted(&self, certificate: &CertificateDer<'_>) -> bool {
-        let mut alone = RootCertStore::empty();
-        alone.add(certificate.clone()).is_ok()
-            && alone.roots.iter().all(|root| self.roots.roots.contains(root))
+        let mut single_root = RootCertStore::empty();
+        single_root.add(certificate.clone()).is_ok()
+            && single_root.roots.iter().all(|root| self.roots.roots.contains(root))
     }
 }
 

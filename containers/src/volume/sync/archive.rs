@@ -65,8 +65,8 @@ pub fn unpack(input: impl Read, root: &Path) -> io::Result<()> {
         }
     }
     // An archive ends with two zero blocks, and the reader has consumed one.
-    let rest = io::copy(&mut archive.into_inner(), &mut io::sink())?;
-    if rest == 0 {
+    let trailing_bytes = io::copy(&mut archive.into_inner(), &mut io::sink())?;
+    if trailing_bytes == 0 {
         return Err(io::Error::other("the archive is truncated"));
     }
     writer.finish_round()

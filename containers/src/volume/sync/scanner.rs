@@ -60,10 +60,10 @@ pub struct Scanner {
 impl Scanner {
     /// Opens the tree at `root`, for a target that has nothing.
     pub fn open(root: &Path) -> io::Result<Self> {
-        let (known, links, buffer) = (HashMap::new(), HashMap::new(), vec![0; BLOCK_BYTES]);
+        let (tracked_files, links, buffer) = (HashMap::new(), HashMap::new(), vec![0; BLOCK_BYTES]);
         Ok(Self {
             root: open_directory(root)?,
-            tracked_files: known,
+            tracked_files,
             round_number: 0,
             trusted_before: 0,
             hard_links: links,
@@ -88,9 +88,9 @@ impl Scanner {
 
     /// Records that the target has this file, or these additional blocks of it.
     pub fn mark_present(&mut self, path: Vec<u8>, mut file: KnownFile) {
-        let known = &mut self.tracked_files.entry(path).or_default().file;
-        known.is_link = file.is_link;
-        known.block_hashes.extend(std::mem::take(&mut file.block_hashes));
+        let tracked = &mut self.tracked_files.entry(path).or_default().file;
+        tracked.is_link = file.is_link;
+        tracked.block_hashes.extend(std::mem::take(&mut file.block_hashes));
     }
 
     /// Sends what has changed since the last round. If `is_live`, the files may still be written to.
@@ -109,9 +109,11 @@ impl Scanner {
         let root = self.root.try_clone()?;
         self.scan_directory(&root, &mut Vec::new(), 0, sink)?;
         let round = self.round_number;
-        let gone =
-            self.tracked_files.extract_if(|_, known| known.last_seen_round != round).map(|(path, _)| path);
-        gone.collect::<Vec<_>>().into_iter().try_for_each(|path| sink(Change::Remove(path)))
+        let removed_paths = self
+            .tracked_files
+            .extract_if(|_, tracked| tracked.last_seen_round != round)
+            .map(|(path, _)| path);
+        removed_paths.collect::<Vec<_>>().into_iter().try_for_each(|path| sink(Change::Remove(path)))
     }
 
     fn scan_directory(
@@ -133,9 +135,10 @@ impl Scanner {
             path.clone(),
             TrackedFile { last_seen_round: self.round_number, ..TrackedFile::default() },
         );
-        let listed = Dir::read_from(directory)?.map(|entry| Ok(entry?.file_name().to_owned()));
-        let mut names =
-            listed.collect::<Result<Vec<CString>, Errno>>().map_err(|error| error_with_path(path, error))?;
+        let entry_names = Dir::read_from(directory)?.map(|entry| Ok(entry?.file_name().to_owned()));
+        let mut names = entry_names
+            .collect::<Result<Vec<CString>, Errno>>()
+            .map_err(|error| error_with_path(path, error))?;
         names.retain(|name| !matches!(name.to_bytes(), b"." | b".."));
         names.sort();
         let length = path.len();
@@ -193,16 +196,16 @@ impl Scanner {
         parent: &OwnedFd,
         name: &CString,
         path: &[u8],
-        listed: &Stat,
+        listed_stat: &Stat,
         sink: ChangeSink<'_>,
     ) -> io::Result<()> {
-        if let Some(known) = self
+        if let Some(tracked) = self
             .tracked_files
             .get_mut(path)
-            .filter(|known| known.sent_fingerprint == Some(stat_fingerprint(listed)))
+            .filter(|tracked| tracked.sent_fingerprint == Some(stat_fingerprint(listed_stat)))
         {
-            known.last_seen_round = self.round_number;
-            self.note_inode(path, listed);
+            tracked.last_seen_round = self.round_number;
+            self.note_inode(path, listed_stat);
             return Ok(());
         }
         // Non-blocking, in case the file has been replaced by a FIFO.
@@ -244,8 +247,8 @@ impl Scanner {
     fn clone_contents(&self, file: &OwnedFd, path: &[u8], stat: &Stat) -> io::Result<bool> {
         let Some(target) = &self.clone_target else { return Ok(false) };
         let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::CLOEXEC;
-        let how = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-        let copy = File::from(openat2(target, path, flags, Mode::empty(), how)?);
+        let resolve_flags = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+        let copy = File::from(openat2(target, path, flags, Mode::empty(), resolve_flags)?);
         if ioctl_ficlone(&copy, file).is_ok() {
             return Ok(true);
         }

@@ -158,11 +158,11 @@ impl Writer {
 
     /// The open file, if this range lies within it.
     fn file_for_range(&self, offset: u64, length: u64) -> io::Result<&(File, Entry)> {
-        let fits =
+        let contains_range =
             |(_, entry): &&(File, Entry)| offset.checked_add(length).is_some_and(|end| end <= entry.size);
         self.file
             .as_ref()
-            .filter(fits)
+            .filter(contains_range)
             .ok_or_else(|| io::Error::other("received data outside the current file"))
     }
 
@@ -226,8 +226,9 @@ impl Writer {
             Some((known, directory)) if known == path => return Ok(directory.clone()),
             _ => {}
         }
-        let how = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-        let directory = Arc::new(openat2(&*self.root, path, directory_flags(), Mode::empty(), how)?);
+        let resolve_flags = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+        let directory =
+            Arc::new(openat2(&*self.root, path, directory_flags(), Mode::empty(), resolve_flags)?);
         self.cached_parent = Some((path.to_vec(), directory.clone()));
         Ok(directory)
     }

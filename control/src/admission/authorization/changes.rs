@@ -24,28 +24,30 @@ pub(super) fn authorize(
 
 fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> Result<(), Rejection> {
     let (state, caller) = (guard.state, guard.caller);
-    let named = |name: &str| match caller.role_in(namespace_of(name)) {
+    let authorize_name = |name: &str| match caller.role_in(namespace_of(name)) {
         Some(_) => caller.require(action, namespace_of(name)),
         None => Err(Rejection::Denied("the request would change an object in another namespace".into())),
     };
-    let control = |spec: &ServiceSpec| named(&spec.name).and_then(|()| specs::check_control(guard, spec));
+    let control =
+        |spec: &ServiceSpec| authorize_name(&spec.name).and_then(|()| specs::check_control(guard, spec));
     // An object that is not in the state is created by an earlier change, which has been authorized.
-    let on_service = |id: ServiceId| service_name(state, &id.to_string()).map_or(Ok(()), |name| named(&name));
-    let on_network = |id: NetworkId| state.network(id).map_or(Ok(()), |it| named(&it.name));
+    let on_service =
+        |id: ServiceId| service_name(state, &id.to_string()).map_or(Ok(()), |name| authorize_name(&name));
+    let on_network = |id: NetworkId| state.network(id).map_or(Ok(()), |it| authorize_name(&it.name));
     let on_content = |id: ContentId| {
-        state.content(id).map_or(Ok(()), |it| named(&it.name).and_then(|()| guard.check_content(it)))
+        state.content(id).map_or(Ok(()), |it| authorize_name(&it.name).and_then(|()| guard.check_content(it)))
     };
     match change {
         Change::Once { .. } | Change::AddPayload(_) | Change::TouchNamespace { .. } => Ok(()),
         Change::SetDesired { task, .. } if action == Action::SignalTask => {
-            state.task(*task).map_or(Ok(()), |task| named(&task.service_name))
+            state.task(*task).map_or(Ok(()), |task| authorize_name(&task.service_name))
         }
         Change::CreateService(service) => {
-            named(&service.spec.name)?;
+            authorize_name(&service.spec.name)?;
             specs::deploy(guard, &mut service.spec, None)
         }
         Change::UpdateService { service, spec, rollback, .. } => {
-            named(&spec.name)?;
+            authorize_name(&spec.name)?;
             match state.service(*service) {
                 Some(service) if rollback.is_some() => specs::roll_back(guard, service, spec),
                 Some(service) => specs::update(guard, service, &service.spec, spec),
@@ -53,7 +55,7 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
             }
         }
         Change::SetPending { service, pending: Some(pending), .. } => {
-            named(&pending.spec.name)?;
+            authorize_name(&pending.spec.name)?;
             match state.service(*service) {
                 Some(service) => specs::update(guard, service, service.desired_spec(), &mut pending.spec),
                 None => specs::deploy(guard, &mut pending.spec, None),
@@ -82,7 +84,7 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
             state.service(*service).map_or(Ok(()), |it| specs::scale(guard, it, Some(*replicas)))
         }
         Change::PutCronJob { job, .. } => {
-            named(&job.name)?;
+            authorize_name(&job.name)?;
             let before = state.cron_job(&job.name).map(|it| &it.job);
             specs::deploy(guard, job, before)
         }
@@ -94,26 +96,26 @@ fn authorize_change(guard: &Guard<'_>, action: Action, change: &mut Change) -> R
         | Change::SetSync { name, .. }
         | Change::SetVolume { name, .. }
         | Change::SetOutcome { owner: name, .. }
-        | Change::DropReleases { owner: name } => named(name),
+        | Change::DropReleases { owner: name } => authorize_name(name),
         Change::PutManifest(manifest) => manifests::authorize(state, caller, manifest),
         Change::RemoveManifest { namespace, kind, name, .. } => {
             state.manifest(namespace, kind, name).map_or(Ok(()), |it| manifests::authorize(state, caller, it))
         }
-        Change::AddRelease(release) => named(&release.set.owner),
+        Change::AddRelease(release) => authorize_name(&release.set.owner),
         Change::SetBackupPolicy { volume, .. } if volume.is_empty() => {
             caller.require(Action::BackUpCluster, ALL_NAMESPACES)
         }
-        Change::SetBackupPolicy { volume, .. } if action == Action::RunBackup => named(volume),
+        Change::SetBackupPolicy { volume, .. } if action == Action::RunBackup => authorize_name(volume),
         Change::SetBackupPolicy { volume, .. } => {
-            named(volume).and_then(|()| check_volume_use(state, caller, volume))
+            authorize_name(volume).and_then(|()| check_volume_use(state, caller, volume))
         }
-        Change::CreateNetwork(network) => named(&network.name),
+        Change::CreateNetwork(network) => authorize_name(&network.name),
         Change::UpdateNetwork { network, .. }
         | Change::RemoveNetwork { network }
         | Change::LabelNetwork { network, .. }
         | Change::Declare { object: Object::Network(network), .. } => on_network(*network),
         Change::CreateContent(content) => {
-            named(&content.name)?;
+            authorize_name(&content.name)?;
             guard.check_content(content)?;
             guard.check_payloads(&[content.current_version().1.payload])
         }

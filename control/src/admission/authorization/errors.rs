@@ -56,7 +56,7 @@ fn describe_conflict(state: &State, caller: &Caller, request: &Request) -> Strin
         let is_taken = state.networks().any(|other| is_hidden(&other.name) && other.subnet.overlaps(subnet));
         is_taken.then(|| format!("subnet {subnet}"))
     };
-    let taken = match request {
+    let conflict = match request {
         Request::CreateService { spec, .. } | Request::UpdateService { spec, .. } => of_service(spec),
         Request::CreateNetwork(spec) => of_network(spec),
         Request::ApplySet(set) => set
@@ -69,7 +69,7 @@ fn describe_conflict(state: &State, caller: &Caller, request: &Request) -> Strin
         }
         _ => None,
     };
-    match taken {
+    match conflict {
         Some(what) => format!("{what} is already in use in another namespace; choose another"),
         None => "the request needs a hostname, port, address, name or capacity that is in use in another namespace\n\
                  help: a cluster admin gets the details by repeating the command with --dry-run"

@@ -13,7 +13,8 @@ type Authorized = Result<Option<Action>, Rejection>;
 
 /// Returns the action that the request's changes must be allowed as, or `None` if they need no further check.
 pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Authorized {
-    let named = |action, name: &str| caller.require(action, namespace_of(name)).map(|()| Some(action));
+    let authorize_name =
+        |action, name: &str| caller.require(action, namespace_of(name)).map(|()| Some(action));
     let cluster = |action| caller.require(action, ALL_NAMESPACES).map(|()| None);
     let on_service =
         |action, text: &str| on_object(state, caller, action, text, |state| service_name(state, text));
@@ -23,7 +24,7 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
             let action = authorize(state, caller, request)?;
             Ok(action.map(|action| if *policy == DataPolicy::Abandon { Action::WriteVolume } else { action }))
         }
-        Request::CreateService { spec, .. } => named(Action::WriteService, &spec.name),
+        Request::CreateService { spec, .. } => authorize_name(Action::WriteService, &spec.name),
         // Clients restart and scale by sending the whole spec, so the change decides whether this needs an editor.
         Request::UpdateService { service, .. } => on_service(Action::RestartService, service),
         Request::SetAutoscale { service, .. } => on_service(Action::WriteService, service),
@@ -40,14 +41,14 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
             caller.require_in_scope(Action::RestartService).map(|()| Some(Action::RestartService))
         }
         Request::ChangeVolume { name, .. } => {
-            let action = named(Action::WriteVolume, name)?;
+            let action = authorize_name(Action::WriteVolume, name)?;
             host_access::check_volume_use(state, caller, name).map(|()| action)
         }
         Request::ChangeBackup { volume, .. } if volume.is_empty() => cluster(Action::BackUpCluster),
         Request::ChangeBackup { volume, action, .. } => match action {
-            BackupAction::Run | BackupAction::Cancel => named(Action::RunBackup, volume),
+            BackupAction::Run | BackupAction::Cancel => authorize_name(Action::RunBackup, volume),
             BackupAction::Set(_) | BackupAction::Remove | BackupAction::Suspend | BackupAction::Resume => {
-                named(Action::WriteBackup, volume)
+                authorize_name(Action::WriteBackup, volume)
             }
             BackupAction::StopWriters { .. }
             | BackupAction::Finish(_)
@@ -56,9 +57,11 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
             | BackupAction::RecordLoss(_) => cluster(Action::BackUpCluster),
         },
         Request::ChangeCronJob { name, action, .. } => match action {
-            CronAction::Run | CronAction::Suspend | CronAction::Resume => named(Action::RunCronJob, name),
+            CronAction::Run | CronAction::Suspend | CronAction::Resume => {
+                authorize_name(Action::RunCronJob, name)
+            }
             CronAction::Create { .. } | CronAction::Update { .. } | CronAction::Remove => {
-                named(Action::WriteCronJob, name)
+                authorize_name(Action::WriteCronJob, name)
             }
         },
         Request::ChangeSync { name, action } => action.authorize(state, caller, name).map(Some),
@@ -70,9 +73,11 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
         Request::WriteManifests { namespace, .. } => {
             caller.require(Action::WriteStack, namespace).map(|()| Some(Action::WriteStack))
         }
-        Request::ApplySet(set) => named(Action::WriteStack, &set.owner),
-        Request::RollbackSet { owner, .. } | Request::RemoveSet { owner } => named(Action::WriteStack, owner),
-        Request::CreateNetwork(spec) => named(Action::WriteNetwork, &spec.name),
+        Request::ApplySet(set) => authorize_name(Action::WriteStack, &set.owner),
+        Request::RollbackSet { owner, .. } | Request::RemoveSet { owner } => {
+            authorize_name(Action::WriteStack, owner)
+        }
+        Request::CreateNetwork(spec) => authorize_name(Action::WriteNetwork, &spec.name),
         Request::UpdateNetwork { network, .. } | Request::RemoveNetwork { network } => {
             on_object(state, caller, Action::WriteNetwork, network, |state| {
                 Ok(find_network(state, network)?.name.clone())
@@ -84,7 +89,7 @@ pub(super) fn authorize(state: &State, caller: &Caller, request: &Request) -> Au
         Request::AddPayload(_) => {
             caller.require_in_scope(Action::WriteContent).map(|()| Some(Action::WriteContent))
         }
-        Request::CreateContent(spec) => named(Action::WriteContent, &spec.name),
+        Request::CreateContent(spec) => authorize_name(Action::WriteContent, &spec.name),
         Request::UpdateContent { kind, content, .. } | Request::RemoveContent { kind, content } => {
             on_object(state, caller, Action::WriteContent, content, |state| {
                 Ok(find_content(state, *kind, content)?.name.clone())

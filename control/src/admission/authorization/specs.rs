@@ -114,8 +114,8 @@ fn check_priority(
     before: Option<&ServiceSpec>,
 ) -> Result<(), Rejection> {
     let (priority, namespace) = (spec.priority(), namespace_of(&spec.name));
-    let kept = before.filter(|before| priority <= before.priority());
-    if kept.is_some_and(|before| !claims_more(before, spec)) {
+    let previous = before.filter(|before| priority <= before.priority());
+    if previous.is_some_and(|before| !claims_more(before, spec)) {
         return Ok(());
     }
     if priority > PRIORITY_CRITICAL {
@@ -123,8 +123,11 @@ fn check_priority(
     }
     let ceiling = guard.state.namespace(namespace).and_then(|it| it.priority_max).unwrap_or(PRIORITY_DEFAULT);
     if priority > ceiling {
-        let effect =
-            if kept.is_some() { ", so only a cluster admin can give it more tasks or resources" } else { "" };
+        let effect = if previous.is_some() {
+            ", so only a cluster admin can give it more tasks or resources"
+        } else {
+            ""
+        };
         return Err(Rejection::Denied(format!(
             "service {}: priority {priority} exceeds the maximum of {ceiling} in namespace {namespace}{effect}\nhelp: use \
              --priority {ceiling}, or ask a cluster admin for `rswarm namespace update {namespace} --max-priority {priority}`",
@@ -137,13 +140,13 @@ fn check_priority(
 /// Whether `spec` could preempt more than `before`.
 fn claims_more(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
     let (old, new) = (&before.task.resources, &spec.task.resources);
-    let (had, wanted) = (before.task.total_reservations(), spec.task.total_reservations());
+    let (current, requested) = (before.task.total_reservations(), spec.task.total_reservations());
     let submitted = |spec: &ServiceSpec| {
         let task = &spec.as_submitted().task;
         (task.resources.clone(), Vec::from_iter(task.containers.iter().map(|it| (it.role, it.resources))))
     };
-    let reserves_more = wanted.nano_cpus > had.nano_cpus
-        || wanted.memory_bytes > had.memory_bytes
+    let reserves_more = requested.nano_cpus > current.nano_cpus
+        || requested.memory_bytes > current.memory_bytes
         || new.generic.iter().any(|(kind, count)| Some(count) > old.generic.get(kind));
     let drops_constraint = before
         .as_submitted()
@@ -163,12 +166,13 @@ fn claims_more(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
 
 fn only_restarts_or_scales(before: &ServiceSpec, spec: &ServiceSpec) -> bool {
     let before = before.as_submitted();
-    let mut rest = ServiceSpec { spelling: before.spelling.clone(), ..spec.as_submitted().into_owned() };
+    let mut normalized =
+        ServiceSpec { spelling: before.spelling.clone(), ..spec.as_submitted().into_owned() };
     if let Some(replicas) = before.mode.replicas() {
-        rest.mode.resize(replicas);
+        normalized.mode.resize(replicas);
     }
-    Arc::make_mut(&mut rest.task).force = before.task.force;
-    rest == *before
+    Arc::make_mut(&mut normalized.task).force = before.task.force;
+    normalized == *before
 }
 
 /// An update that fails on purpose must not bring back a revision that the caller could not roll back to.

@@ -40,21 +40,22 @@ pub(super) fn record(before: &State, set: &DeclaredSet) -> (BTreeMap<String, u64
         template: it.template,
         payload: it.current_version().1.payload,
     }));
-    let others = (networks.map(|it| format!("network {}", it.name)))
+    let other_objects = (networks.map(|it| format!("network {}", it.name)))
         .chain(cron_jobs.map(|it| format!("cron job {}", it.name)))
         .chain(backups.filter(|it| it.declaration.is_none()).map(|it| format!("backup policy {}", it.volume)))
         .chain(contents.iter().map(|it| format!("{} {}", it.kind, it.name)));
-    adopted.extend(others.map(|it| (it, 0)));
+    adopted.extend(other_objects.map(|it| (it, 0)));
     (adopted, contents)
 }
 
 /// Takes the objects out of `removable` that `set` omits, and that a release after number `to` has adopted.
 pub(super) fn take(state: &State, set: &DeclaredSet, to: u64, removable: &mut OwnedObjects) -> Vec<Adopted> {
-    let later = Vec::from_iter(state.releases_of(&set.owner).into_iter().filter(|it| it.number > to));
+    let later_releases =
+        Vec::from_iter(state.releases_of(&set.owner).into_iter().filter(|it| it.number > to));
     let adoption = |kind: &str, name: &str| {
         let object = format!("{kind} {name}");
         let is_created = |it: &Release| it.changes.get(&object).is_some_and(|it| it == Done::Created.word());
-        let release = later.iter().rfind(|it| it.adopted.contains_key(&object) || is_created(it))?;
+        let release = later_releases.iter().rfind(|it| it.adopted.contains_key(&object) || is_created(it))?;
         Some((*release, *release.adopted.get(&object)?))
     };
     let is_declared = |name: &str| set.services.iter().any(|it| it.spec.name == name);
@@ -67,7 +68,7 @@ pub(super) fn take(state: &State, set: &DeclaredSet, to: u64, removable: &mut Ow
         {
             // A manual update since the adoption is newer than both values.
             let current = content.current_version().1.payload;
-            let mut deployed = later.iter().flat_map(|it| &it.set.contents).filter(is_same);
+            let mut deployed = later_releases.iter().flat_map(|it| &it.set.contents).filter(is_same);
             let is_deployed = deployed.any(|it| state.has_same_data(it.payload, current));
             let payload = if is_deployed { earlier.payload } else { current };
             adopted.push(Adopted::Content(content.clone(), ContentSpec { payload, ..earlier.clone() }));

@@ -58,8 +58,8 @@ fn is_server(service: &Service, task: &Task) -> bool {
 /// Whether a change does nothing but adopt a service, deployed by an earlier version, into a Compose project.
 pub(super) fn is_adoption_only(state: &State, change: &Change) -> bool {
     let Change::Declare { object: Object::Service(id), declaration } = change else { return false };
-    let former = state.service(*id).and_then(|service| service.declaration.as_ref());
-    former.is_some_and(|former| {
-        *former == Declaration { origin: former.origin.clone(), compose: None, ..declaration.clone() }
+    let previous = state.service(*id).and_then(|service| service.declaration.as_ref());
+    previous.is_some_and(|previous| {
+        *previous == Declaration { origin: previous.origin.clone(), compose: None, ..declaration.clone() }
     })
 }

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 pub(super) fn compose_project(
     set: &DeclaredSet,
     spec: &ServiceSpec,
-    former: Option<&Declaration>,
+    previous: Option<&Declaration>,
     is_new: bool,
 ) -> Option<ComposeProject> {
     let project = set.compose.as_ref()?;
-    let former = former.and_then(|declaration| declaration.compose.as_ref());
+    let previous = previous.and_then(|declaration| declaration.compose.as_ref());
     let paths = spec
         .task
         .mounts()
@@ -25,13 +25,13 @@ pub(super) fn compose_project(
             .flat_map(|it| it.spec.task.mounts())
             .any(|it| it.writable_data_path() == Some(path))
     };
-    let inputs = spec.task.mounts().filter_map(Mount::read_only_data_path).filter(|path| match former {
-        Some(former) => former.create_paths.contains(*path),
+    let inputs = spec.task.mounts().filter_map(Mount::read_only_data_path).filter(|path| match previous {
+        Some(previous) => previous.create_paths.contains(*path),
         None => is_new && project.create_paths.contains(*path) && !is_written(*path),
     });
-    let generation = former.map_or(0, |former| former.anonymous_generation);
+    let generation = previous.map_or(0, |previous| previous.anonymous_generation);
     Some(ComposeProject {
-        node: former.map_or(project.node, |former| former.node),
+        node: previous.map_or(project.node, |previous| previous.node),
         create_paths: paths.chain(inputs).map(str::to_owned).collect(),
         anonymous_generation: generation.wrapping_add(renews_anonymous_volumes(set).into()),
     })

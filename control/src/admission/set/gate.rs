@@ -77,7 +77,7 @@ fn rewrite_as_pending(
     changes: Vec<Change>,
     next: &BTreeMap<ServiceId, (&Service, Option<PendingSpec>)>,
 ) -> Vec<Change> {
-    let waits = |id: &ServiceId| next.get(id).is_some_and(|(_, pending)| pending.is_some());
+    let is_pending = |id: &ServiceId| next.get(id).is_some_and(|(_, pending)| pending.is_some());
     let is_same = |id: &ServiceId| {
         next.get(id)
             .and_then(|(old, new)| old.pending.as_deref().zip(new.as_ref()))
@@ -88,24 +88,24 @@ fn rewrite_as_pending(
         match change {
             Change::UpdateService { service, .. } if next.contains_key(&service) => {
                 let (old, pending) = &next[&service];
-                let mut own = if waits(&service) { Vec::new() } else { vec![change] };
+                let mut service_changes = if is_pending(&service) { Vec::new() } else { vec![change] };
                 if !is_same(&service) {
-                    own.push(pending::set_pending_change(old, &own, pending.clone()));
+                    service_changes.push(pending::set_pending_change(old, &service_changes, pending.clone()));
                 }
-                rewritten.append(&mut own);
+                rewritten.append(&mut service_changes);
                 updated.insert(service);
             }
-            Change::ShortenStop { service, .. } if waits(&service) => {}
+            Change::ShortenStop { service, .. } if is_pending(&service) => {}
             Change::SetPending { service, .. } if next.contains_key(&service) => {}
             // A service outside the set got a new secret version. Emit this last, since its update may be reordered.
             Change::SetPending { service, pending, .. } => {
                 last.push(Change::SetPending { service, version: None, pending });
             }
             Change::Declare { object: Object::Service(id), ref declaration } if is_same(&id) => {
-                let same = |old: &Declaration| {
+                let is_unchanged = |old: &Declaration| {
                     Declaration { origin: old.origin.clone(), ..declaration.clone() } == *old
                 };
-                if !next[&id].0.declaration.as_ref().is_some_and(same) {
+                if !next[&id].0.declaration.as_ref().is_some_and(is_unchanged) {
                     rewritten.push(change);
                 }
             }
@@ -123,6 +123,8 @@ fn rewrite_as_pending(
 
 /// Whether an update changes what a service runs, or where its clients reach it.
 fn changes_service(old: &Service, new: &Service) -> bool {
-    let (own, its) = (&old.spec.endpoint, &new.spec.endpoint);
-    new.spec.task != old.spec.task || own.ports != its.ports || own.http != its.http
+    let (old_endpoint, new_endpoint) = (&old.spec.endpoint, &new.spec.endpoint);
+    new.spec.task != old.spec.task
+        || old_endpoint.ports != new_endpoint.ports
+        || old_endpoint.http != new_endpoint.http
 }

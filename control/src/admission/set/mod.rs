@@ -68,13 +68,19 @@ pub(super) fn apply(state: &State, set: &DeclaredSet, policy: DataPolicy, now: T
 /// for dependencies, because an older migration often fails on a newer database.
 pub(super) fn rollback(state: &State, owner: &str, to: Option<u64>, now: Timestamp) -> AdmissionResult {
     let owner = QualifiedName::normalize(owner);
-    let former = find_release(state, owner, to)?;
-    plan_release(state, &rollback_set(state, former), Some(former.number), DependencyGating::NewServices, now)
+    let target_release = find_release(state, owner, to)?;
+    plan_release(
+        state,
+        &rollback_set(state, target_release),
+        Some(target_release.number),
+        DependencyGating::NewServices,
+        now,
+    )
 }
 
-fn rollback_set(state: &State, former: &Release) -> DeclaredSet {
-    let mut set = super::uploads::rollback_set(state, release::for_rollback(state, former));
-    if former.index == 0 && set.compose.is_none() {
+fn rollback_set(state: &State, target_release: &Release) -> DeclaredSet {
+    let mut set = super::uploads::rollback_set(state, release::for_rollback(state, target_release));
+    if target_release.index == 0 && set.compose.is_none() {
         // Earlier versions did not record whether a release came from `up`.
         set.compose = OwnedObjects::for_owner(state, &set.owner)
             .services
@@ -133,12 +139,14 @@ fn plan_release(
         changes.extend(super::strategy::end_undeclared_canaries(state, &after, set, now));
     }
     // If the set changes a service's dependencies but omits the service, its pending update is obsolete. Cancel it.
-    let named: BTreeSet<&str> = set.services.iter().map(|service| service.spec.name.as_str()).collect();
+    let declared_names: BTreeSet<&str> =
+        set.services.iter().map(|service| service.spec.name.as_str()).collect();
     let task =
         |state: &State, name: &str| state.service_by_name(name).map(|it| it.desired_spec().task.clone());
-    let changed = named.iter().copied().filter(|name| task(state, name) != task(&after, name)).collect();
+    let changed =
+        declared_names.iter().copied().filter(|name| task(state, name) != task(&after, name)).collect();
     changes.extend(super::pending::cancel_dependents(&after, changed, |it| {
-        !named.contains(it.spec.name.as_str())
+        !declared_names.contains(it.spec.name.as_str())
     }));
     if rollback_to.is_some() {
         changes.extend(manifests::restore(

@@ -74,15 +74,15 @@ impl OwnedObjects {
     /// its name and vice versa, and a volume that the set mounts loses a policy that is no longer declared.
     pub(super) fn removable_by(state: &State, set: &DeclaredSet) -> Self {
         let specs = || set.services.iter().map(|service| &service.spec);
-        let mut others = Self::for_owner(state, &set.owner);
+        let mut owned = Self::for_owner(state, &set.owner);
         let services: Vec<_> =
-            others.services.extract_if(.., |it| set.cron_jobs.contains_key(&it.spec.name)).collect();
+            owned.services.extract_if(.., |it| set.cron_jobs.contains_key(&it.spec.name)).collect();
         let cron_jobs: Vec<_> =
-            others.cron_jobs.extract_if(.., |it| specs().any(|spec| spec.name == it.name)).collect();
+            owned.cron_jobs.extract_if(.., |it| specs().any(|spec| spec.name == it.name)).collect();
         let backups: Vec<_> =
-            others.backups.extract_if(.., |it| specs().any(|spec| mounts(spec, &it.volume))).collect();
+            owned.backups.extract_if(.., |it| specs().any(|spec| mounts(spec, &it.volume))).collect();
         let mut removable =
-            if set.prune { others.only_declared().without_services(&set.keep) } else { Self::default() };
+            if set.prune { owned.only_declared().without_services(&set.keep) } else { Self::default() };
         removable.services.extend(services);
         removable.cron_jobs.extend(cron_jobs);
         removable.backups.extend(backups);

@@ -22,13 +22,13 @@ pub fn find_release<'a>(
         return Err(Rejection::NotFound(format!("{owner} has no releases to roll back to")));
     };
     let Some(to) = to else {
-        let earlier = || releases.iter().copied().rev().skip(1);
+        let earlier_releases = || releases.iter().copied().rev().skip(1);
         let last = |outcomes: [Option<ReleaseOutcome>; 2]| {
-            earlier().find(|release| outcomes.contains(&release.outcome))
+            earlier_releases().find(|release| outcomes.contains(&release.outcome))
         };
-        let good = last([Some(ReleaseOutcome::Succeeded), None]);
-        return good.or_else(|| last([Some(ReleaseOutcome::Superseded), Some(ReleaseOutcome::InProgress)])).ok_or_else(|| {
-            Rejection::FailedPrecondition(match earlier().next() {
+        let last_good = last([Some(ReleaseOutcome::Succeeded), None]);
+        return last_good.or_else(|| last([Some(ReleaseOutcome::Superseded), Some(ReleaseOutcome::InProgress)])).ok_or_else(|| {
+            Rejection::FailedPrecondition(match earlier_releases().next() {
                 None => format!("{owner} has no release before {}", current.number),
                 Some(_) => format!(
                     "all releases of {owner} before {} have failed\nhelp: choose one of `rswarm stack history {owner}` \
@@ -58,7 +58,7 @@ pub(super) fn record(
     let changed = object_outcomes(before, after, set).into_iter().filter(|it| it.change != Done::Unchanged);
     let changes =
         changed.map(|it| (format!("{} {}", it.kind, it.name), it.change.word().to_owned())).collect();
-    let (named, adoption) = (set.services.len(), super::adoption::record(before, set));
+    let (declared_count, adoption) = (set.services.len(), super::adoption::record(before, set));
     // A rollback to this release keeps the anonymous volumes, and restarts only what differs.
     let mut set = DeclaredSet {
         keep: BTreeSet::new(),
@@ -70,13 +70,13 @@ pub(super) fn record(
     let last = before.releases_of(&set.owner).pop();
     if let Some(last) = last {
         add_omitted_objects(&mut set, &last.set, after);
-        replace_failed(&mut set.services[named..], before, last);
+        replace_failed(&mut set.services[declared_count..], before, last);
     }
-    if let Some(former) = rollback_to.and_then(|to| find_release(before, &set.owner, Some(to)).ok()) {
-        set.contents = rotation::recorded_contents(before, former, set.contents);
+    if let Some(target_release) = rollback_to.and_then(|to| find_release(before, &set.owner, Some(to)).ok()) {
+        set.contents = rotation::recorded_contents(before, target_release, set.contents);
     }
     let overwritten = rotation::overwritten_contents(before, after, &set);
-    let unnamed = set.services[named..].iter().map(|service| service.spec.name.clone()).collect();
+    let unnamed = set.services[declared_count..].iter().map(|service| service.spec.name.clone()).collect();
     let contents: BTreeSet<(ContentKind, String)> =
         set.contents.iter().map(|content| (content.kind, content.name.clone())).collect();
     for service in &mut set.services {
@@ -115,12 +115,14 @@ pub(super) fn record(
 /// remove them.
 fn add_omitted_objects(set: &mut DeclaredSet, last: &DeclaredSet, after: &State) {
     let mut owned = OwnedObjects::for_owner(after, &set.owner);
-    let named: BTreeSet<&String> = set.services.iter().map(|service| &service.spec.name).collect();
-    owned.services.retain(|existing| !named.contains(&existing.spec.name));
-    owned.cron_jobs.retain(|existing| !named.contains(&existing.name));
-    owned.networks.retain(|existing| !set.networks.iter().any(|named| named.name == existing.name));
+    let declared: BTreeSet<&String> = set.services.iter().map(|service| &service.spec.name).collect();
+    owned.services.retain(|existing| !declared.contains(&existing.spec.name));
+    owned.cron_jobs.retain(|existing| !declared.contains(&existing.name));
+    owned.networks.retain(|existing| !set.networks.iter().any(|declared| declared.name == existing.name));
     owned.contents.retain(|existing| {
-        !set.contents.iter().any(|named| (named.kind, &named.name) == (existing.kind, &existing.name))
+        !set.contents
+            .iter()
+            .any(|declared| (declared.kind, &declared.name) == (existing.kind, &existing.name))
     });
     let services = last.services.iter();
     let is_cron_job = |name: &String| owned.cron_jobs.iter().any(|existing| existing.name == *name);
@@ -151,17 +153,17 @@ fn add_omitted_objects(set: &mut DeclaredSet, last: &DeclaredSet, after: &State)
 /// For services that the `last` release failed to update, substitutes their specs from the last good release. A new
 /// release that omits these services then does not inherit the failed change, and can succeed.
 fn replace_failed(unnamed: &mut [DeclaredService], state: &State, last: &Release) {
-    let Ok(good) = find_release(state, &last.set.owner, None) else { return };
+    let Ok(last_good) = find_release(state, &last.set.owner, None) else { return };
     let has_failed = matches!(last.outcome, Some(ReleaseOutcome::Failed | ReleaseOutcome::RolledBack));
     let is_service =
-        |name: &str| !last.set.cron_jobs.contains_key(name) && !good.set.cron_jobs.contains_key(name);
+        |name: &str| !last.set.cron_jobs.contains_key(name) && !last_good.set.cron_jobs.contains_key(name);
     for service in
         unnamed.iter_mut().filter(|it| is_service(&it.spec.name) && has_changed(last, &it.spec.name))
     {
         let is_pending = state.service_by_name(&service.spec.name).is_some_and(|it| it.pending.is_some());
-        let earlier = good.set.services.iter().find(|it| it.spec.name == service.spec.name);
-        if let Some(earlier) = earlier.filter(|_| has_failed || is_pending) {
-            service.clone_from(earlier);
+        let previous = last_good.set.services.iter().find(|it| it.spec.name == service.spec.name);
+        if let Some(previous) = previous.filter(|_| has_failed || is_pending) {
+            service.clone_from(previous);
         }
     }
 }
@@ -170,22 +172,22 @@ fn has_changed(release: &Release, service: &str) -> bool {
     ["service", "cron job"].iter().any(|kind| release.changes.contains_key(&format!("{kind} {service}")))
 }
 
-/// Builds the apply set for a rollback to `former`. Anything that no later release changed is left as it is: services
-/// that `former` omitted, and secrets and configs that were updated manually.
-pub(super) fn for_rollback(state: &State, former: &Release) -> DeclaredSet {
-    let releases = state.releases_of(&former.set.owner);
-    let later = || releases.iter().filter(|release| release.number > former.number);
+/// Builds the apply set for a rollback to `target_release`. Anything that no later release changed is left as it is: services
+/// that `target_release` omitted, and secrets and configs that were updated manually.
+pub(super) fn for_rollback(state: &State, target_release: &Release) -> DeclaredSet {
+    let releases = state.releases_of(&target_release.set.owner);
+    let later_releases = || releases.iter().filter(|release| release.number > target_release.number);
     let is_untouched = |name: &&String| {
         OwnedObjects::declared_spec(state, name).is_some()
-            && !later().any(|release| has_changed(release, name))
+            && !later_releases().any(|release| has_changed(release, name))
     };
-    let keep: BTreeSet<String> = former.unnamed.iter().filter(is_untouched).cloned().collect();
-    let mut set = DeclaredSet { prune: true, ..former.set.clone() };
+    let keep: BTreeSet<String> = target_release.unnamed.iter().filter(is_untouched).cloned().collect();
+    let mut set = DeclaredSet { prune: true, ..target_release.set.clone() };
     set.services.retain(|service| !keep.contains(&service.spec.name));
     set.autoscale.retain(|name, _| !keep.contains(name));
     set.cron_jobs.retain(|name, _| !keep.contains(name));
     for content in &mut set.contents {
-        content.payload = rotation::rollback_payload(state, former, content);
+        content.payload = rotation::rollback_payload(state, target_release, content);
     }
     DeclaredSet { keep, ..set }
 }

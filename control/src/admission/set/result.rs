@@ -35,8 +35,8 @@ pub struct ObjectOutcome {
 }
 
 impl ObjectOutcome {
-    fn new(kind: &'static str, name: &str, id: impl ToString, done: Done) -> Self {
-        Self { kind, name: name.to_owned(), id: id.to_string(), change: done }
+    fn new(kind: &'static str, name: &str, id: impl ToString, change: Done) -> Self {
+        Self { kind, name: name.to_owned(), id: id.to_string(), change }
     }
 }
 
@@ -49,26 +49,26 @@ pub fn object_outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<
         Some(_) => Done::Updated,
     };
     let networks = set.networks.iter().filter_map(|network| {
-        let (now, then) = (after.network_by_name(&network.name)?, before.network_by_name(&network.name));
-        let done = done(then.map(|then| then.meta), now.meta);
+        let (now, previous) = (after.network_by_name(&network.name)?, before.network_by_name(&network.name));
+        let done = done(previous.map(|previous| previous.meta), now.meta);
         Some(ObjectOutcome::new("network", &now.name, now.id, done))
     });
     let contents = set.contents.iter().filter_map(|content| {
-        let of = |state: &State| state.content_by_name(content.kind, &content.name).cloned();
-        let (now, then) = (of(after)?, of(before));
-        let done = done(then.map(|then| then.meta), now.meta);
+        let find_content = |state: &State| state.content_by_name(content.kind, &content.name).cloned();
+        let (now, previous) = (find_content(after)?, find_content(before));
+        let done = done(previous.map(|previous| previous.meta), now.meta);
         Some(ObjectOutcome::new(content.kind.word(), &now.name, now.id, done))
     });
     let services = set.services.iter().filter_map(|service| {
         let name = &service.spec.name;
-        let (now, then) = (after.service_by_name(name)?, before.service_by_name(name));
-        let done = match then {
+        let (now, previous) = (after.service_by_name(name)?, before.service_by_name(name));
+        let done = match previous {
             None => Done::Created,
-            Some(then)
-                if (then.desired_spec(), &then.spec) == (now.desired_spec(), &now.spec)
-                    && then.autoscale.as_ref().map(|it| &it.policy)
+            Some(previous)
+                if (previous.desired_spec(), &previous.spec) == (now.desired_spec(), &now.spec)
+                    && previous.autoscale.as_ref().map(|it| &it.policy)
                         == now.autoscale.as_ref().map(|it| &it.policy)
-                    && declared_fields(then) == declared_fields(now) =>
+                    && declared_fields(previous) == declared_fields(now) =>
             {
                 Done::Unchanged
             }
@@ -83,7 +83,11 @@ pub fn object_outcomes(before: &State, after: &State, set: &DeclaredSet) -> Vec<
     let gone_networks = owned.networks.iter().filter_map(|network| {
         let done = match after.network(network.id) {
             None => Done::Removed,
-            Some(left) if left.declaration.as_ref().is_some_and(|left| left.abandoned) => Done::Leaving,
+            Some(remaining)
+                if remaining.declaration.as_ref().is_some_and(|remaining| remaining.abandoned) =>
+            {
+                Done::Leaving
+            }
             Some(_) => return None,
         };
         Some(ObjectOutcome::new("network", &network.name, network.id, done))
@@ -116,23 +120,23 @@ fn scheduled_outcomes(
         }
     }
     let (states, mut outcomes) = ([before, after], Vec::new());
-    let gone = owned.cron_jobs.iter().filter(|it| after.cron_job(&it.name).is_none());
-    for name in set.cron_jobs.keys().chain(gone.clone().map(|it| &it.name)) {
-        let done = compare(states.map(|state| {
+    let removed = owned.cron_jobs.iter().filter(|it| after.cron_job(&it.name).is_none());
+    for name in set.cron_jobs.keys().chain(removed.clone().map(|it| &it.name)) {
+        let change = compare(states.map(|state| {
             state.cron_job(name).map(|it| (&it.spec, &it.job, it.declaration.as_ref().map(|it| &it.fields)))
         }));
-        outcomes.extend(done.map(|done| ObjectOutcome::new("cron job", name, "", done)));
+        outcomes.extend(change.map(|change| ObjectOutcome::new("cron job", name, "", change)));
     }
     // Clients wait until the tasks of removed services have stopped.
-    let runs = gone.flat_map(|it| &it.history).filter_map(|run| before.service(run.service?));
+    let runs = removed.flat_map(|it| &it.history).filter_map(|run| before.service(run.service?));
     let active = runs.filter(|run| before.tasks_of(run.id).any(|task| task.is_live()));
     outcomes.extend(active.map(|run| ObjectOutcome::new("service", &run.spec.name, run.id, Done::Removed)));
-    let gone = owned.backups.iter().map(|it| &it.volume).filter(|it| after.backup_policy(it).is_none());
-    for volume in set.backups.keys().chain(gone) {
-        let done = compare(
+    let removed = owned.backups.iter().map(|it| &it.volume).filter(|it| after.backup_policy(it).is_none());
+    for volume in set.backups.keys().chain(removed) {
+        let change = compare(
             states.map(|state| state.backup_policy(volume).map(|it| (&it.spec, it.declaration.is_some()))),
         );
-        outcomes.extend(done.map(|done| ObjectOutcome::new("backup policy", volume, "", done)));
+        outcomes.extend(change.map(|change| ObjectOutcome::new("backup policy", volume, "", change)));
     }
     outcomes
 }

@@ -42,18 +42,18 @@ pub(super) fn declare_cron_job(
     spec: &CronSpec,
 ) -> Changes {
     let (mut job, fields) = (declared.spec.clone(), &declared.fields);
-    let former = state.cron_job(&job.name);
-    let last = former.and_then(|former| former.declaration.as_ref());
+    let existing = state.cron_job(&job.name);
+    let last = existing.and_then(|existing| existing.declaration.as_ref());
     let declaration = Declaration {
-        compose: compose_project(set, &job, last, former.is_none()),
+        compose: compose_project(set, &job, last, existing.is_none()),
         ..new_declaration(set, fields)
     };
     uploads::assign_uploads(state, set, &mut job);
     compose::apply_defaults(state, set, fields, &mut job);
     attachment::attach_declared(state, &declared.networks, &mut job)?;
-    if let Some(former) = former {
-        check_ownership(resolve_owner(&former.name, last, &former.job.labels), set)?;
-        keep_undeclared(&mut job, fields, &former.job, last);
+    if let Some(existing) = existing {
+        check_ownership(resolve_owner(&existing.name, last, &existing.job.labels), set)?;
+        keep_undeclared(&mut job, fields, &existing.job, last);
     }
     unless_unchanged(last, declaration, |declaration| {
         Ok(cron::put(state, spec, &job, &[], Some(declaration))?.0)
@@ -61,23 +61,23 @@ pub(super) fn declare_cron_job(
 }
 
 pub(super) fn declare_backup(state: &State, set: &DeclaredSet, volume: &str, spec: &BackupSpec) -> Changes {
-    let last = state.backup_policy(volume).and_then(|former| former.declaration.as_ref());
+    let last = state.backup_policy(volume).and_then(|existing| existing.declaration.as_ref());
     let declaration = new_declaration(set, &BTreeSet::new());
     unless_unchanged(last, declaration, |declaration| {
         Ok(backup::set(state, volume, spec, Some(&declaration))?.0)
     })
 }
 
-/// The changes of `put`, unless they would affect only the origin.
+/// The changes of `build_changes`, unless they would affect only the origin.
 fn unless_unchanged(
     last: Option<&Declaration>,
     new: Declaration,
-    put: impl Fn(Declaration) -> Changes,
+    build_changes: impl Fn(Declaration) -> Changes,
 ) -> Changes {
     if let Some(last) = last.filter(|last| last.origin != new.origin)
-        && put(Declaration { origin: last.origin.clone(), ..new.clone() })?.is_empty()
+        && build_changes(Declaration { origin: last.origin.clone(), ..new.clone() })?.is_empty()
     {
         return Ok(Vec::new());
     }
-    put(new)
+    build_changes(new)
 }

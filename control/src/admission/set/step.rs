@@ -82,14 +82,16 @@ pub(super) fn ordered_steps<'a>(
     adopted: &'a [Adopted],
 ) -> Vec<ApplyStep<'a>> {
     let mut steps = Vec::new();
-    let gone = owned.backups.iter().filter(|policy| !set.backups.contains_key(&policy.volume));
-    steps.extend(gone.map(|policy| ApplyStep::RemoveBackup(&policy.volume)));
-    let gone = owned.cron_jobs.iter().filter(|cron| !set.cron_jobs.contains_key(&cron.name));
-    steps.extend(gone.map(|cron| ApplyStep::RemoveCronJob(&cron.name)));
-    let named = set.services.iter().map(|service| service.spec.name.as_str());
-    let named: BTreeSet<&str> = named.filter(|name| !set.cron_jobs.contains_key(*name)).collect();
-    let gone = owned.services.iter().filter(|service| !named.contains(service.spec.name.as_str()));
-    steps.extend(gone.map(|service| ApplyStep::RemoveService(service.id)));
+    let removed = owned.backups.iter().filter(|policy| !set.backups.contains_key(&policy.volume));
+    steps.extend(removed.map(|policy| ApplyStep::RemoveBackup(&policy.volume)));
+    let removed = owned.cron_jobs.iter().filter(|cron| !set.cron_jobs.contains_key(&cron.name));
+    steps.extend(removed.map(|cron| ApplyStep::RemoveCronJob(&cron.name)));
+    let declared_names = set.services.iter().map(|service| service.spec.name.as_str());
+    let declared_names: BTreeSet<&str> =
+        declared_names.filter(|name| !set.cron_jobs.contains_key(*name)).collect();
+    let removed =
+        owned.services.iter().filter(|service| !declared_names.contains(service.spec.name.as_str()));
+    steps.extend(removed.map(|service| ApplyStep::RemoveService(service.id)));
     // Subnets allocated from the pools must not collide with those that the set specifies.
     let (fixed, pooled): (Vec<_>, Vec<_>) = set.networks.iter().partition(|network| network.subnet.is_some());
     steps.extend(fixed.into_iter().chain(pooled).map(ApplyStep::Network));
@@ -102,14 +104,16 @@ pub(super) fn ordered_steps<'a>(
         }
     }));
     steps.extend(set.backups.iter().map(|(volume, spec)| ApplyStep::Backup(volume, spec)));
-    let named: BTreeSet<_> =
+    let declared_names: BTreeSet<_> =
         set.contents.iter().map(|content| (content.kind, content.name.as_str())).collect();
-    let gone =
-        owned.contents.iter().filter(|content| !named.contains(&(content.kind, content.name.as_str())));
-    steps.extend(gone.map(|content| ApplyStep::RemoveContent(content.id)));
-    let named: BTreeSet<&str> = set.networks.iter().map(|network| network.name.as_str()).collect();
-    let gone = owned.networks.iter().filter(|network| !named.contains(network.name.as_str()));
-    steps.extend(gone.map(|network| ApplyStep::RemoveNetwork(network.id)));
+    let removed = owned
+        .contents
+        .iter()
+        .filter(|content| !declared_names.contains(&(content.kind, content.name.as_str())));
+    steps.extend(removed.map(|content| ApplyStep::RemoveContent(content.id)));
+    let declared_names: BTreeSet<&str> = set.networks.iter().map(|network| network.name.as_str()).collect();
+    let removed = owned.networks.iter().filter(|network| !declared_names.contains(network.name.as_str()));
+    steps.extend(removed.map(|network| ApplyStep::RemoveNetwork(network.id)));
     steps
 }
 
@@ -182,7 +186,7 @@ fn declare_network(
         return Ok(changes);
     };
     check_ownership(resolve_owner(&spec.name, network.declaration.as_ref(), &network.labels), set)?;
-    if let Some((what, has, requested)) = immutable_conflict(network, spec) {
+    if let Some((field, current, requested)) = immutable_conflict(network, spec) {
         let help = match &network.declaration {
             Some(declaration) if declaration.abandoned => {
                 "it is being removed; retry after its last task has stopped"
@@ -190,7 +194,7 @@ fn declare_network(
             _ => "remove the network first, or declare its current value",
         };
         return Err(Rejection::FailedPrecondition(format!(
-            "cannot change its {what} from {has} to {requested}; {help}"
+            "cannot change its {field} from {current} to {requested}; {help}"
         )));
     }
     let (mut changes, _) = network::update(state, &network.id.to_string(), spec.isolated)?;
@@ -210,12 +214,12 @@ fn declare_network(
 /// because it only selects the subnet of a new network.
 fn immutable_conflict(network: &Network, spec: &NetworkSpec) -> Option<(&'static str, String, String)> {
     fn mismatch<T: PartialEq + ToString>(
-        what: &'static str,
-        has: T,
+        field: &'static str,
+        current: T,
         requested: Option<T>,
     ) -> Option<(&'static str, String, String)> {
-        let requested = requested.filter(|requested| *requested != has)?;
-        Some((what, has.to_string(), requested.to_string()))
+        let requested = requested.filter(|requested| *requested != current)?;
+        Some((field, current.to_string(), requested.to_string()))
     }
     mismatch("subnet", network.subnet, spec.subnet)
         .or_else(|| mismatch("gateway", network.gateway, spec.gateway))
@@ -250,11 +254,12 @@ fn declare_content(
     }
     // If the value is unchanged since the last release, keep any manual update made since then.
     let bytes = |payload| state.payload(payload).map(|payload| &payload.bytes);
-    let earlier = super::versions::without_rejected(state, releases, spec).iter().rev();
+    let earlier_versions = super::versions::without_rejected(state, releases, spec).iter().rev();
     // Releases may have omitted it while its removal was deferred.
-    let earlier = earlier.take(if content.declaration.is_some() { usize::MAX } else { 1 });
-    let last =
-        earlier.flat_map(|it| &it.set.contents).find(|it| (it.kind, &it.name) == (spec.kind, &spec.name));
+    let earlier_versions = earlier_versions.take(if content.declaration.is_some() { usize::MAX } else { 1 });
+    let last = earlier_versions
+        .flat_map(|it| &it.set.contents)
+        .find(|it| (it.kind, &it.name) == (spec.kind, &spec.name));
     let is_repeated = last.is_some_and(|it| bytes(it.payload) == bytes(spec.payload));
     let (id, payload) = (content.id.to_string(), Some(spec.payload).filter(|_| !is_repeated));
     let (mut changes, _) = content::update(state, spec.kind, &id, None, Some(&spec.labels), payload)?;
@@ -269,15 +274,20 @@ fn declare_service(
     now: Timestamp,
 ) -> Result<Vec<Change>, Rejection> {
     let (set, DeclaredService { spec, fields, networks }) = (context.set, declared);
-    let former = state.service_by_name(&spec.name);
+    let existing = state.service_by_name(&spec.name);
     let declaration = Declaration {
-        compose: compose_project(set, spec, former.and_then(|it| it.declaration.as_ref()), former.is_none()),
+        compose: compose_project(
+            set,
+            spec,
+            existing.and_then(|it| it.declaration.as_ref()),
+            existing.is_none(),
+        ),
         ..new_declaration(set, fields)
     };
     let mut spec = spec.clone();
     uploads::assign_uploads(state, set, &mut spec);
     compose::apply_defaults(state, set, fields, &mut spec);
-    let Some(service) = former else {
+    let Some(service) = existing else {
         attachment::attach_declared(state, networks, &mut spec)?;
         let (mut changes, response) = service::create(state, &spec, &[], now)?;
         if let (RequestResult::Service(id), Some(Change::CreateService(new))) =
@@ -338,16 +348,16 @@ fn avoid_static_addresses(
     number: u64,
     endpoint: &mut Endpoint,
 ) -> Result<(), Rejection> {
-    let mut own: Vec<_> = endpoint.all_vips().map(|(_, vip)| *vip).collect();
+    let mut own_vips: Vec<_> = endpoint.all_vips().map(|(_, vip)| *vip).collect();
     let vips = endpoint.vips.iter_mut().chain(endpoint.named_vips.values_mut().flatten());
     for (id, vip) in vips.filter(|(_, vip)| context.static_addresses.contains(vip)) {
         let Some(network) = state.network(*id) else { continue };
         let mut reserved = allocator::reserved_addresses(state);
-        reserved.extend(context.static_addresses.iter().chain(&own));
+        reserved.extend(context.static_addresses.iter().chain(&own_vips));
         let free = allocator::free_address(state, network, number, &reserved);
         *vip =
             free.ok_or_else(|| Rejection::FailedPrecondition(allocator::network_exhausted_error(network)))?;
-        own.push(*vip);
+        own_vips.push(*vip);
     }
     Ok(())
 }
@@ -372,8 +382,9 @@ fn push_declaration(
     before: Option<&Declaration>,
     now: Declaration,
 ) {
-    let same = |before: &Declaration| Declaration { origin: now.origin.clone(), ..before.clone() } == now;
-    if !changes.is_empty() || !before.is_some_and(same) {
+    let is_unchanged =
+        |before: &Declaration| Declaration { origin: now.origin.clone(), ..before.clone() } == now;
+    if !changes.is_empty() || !before.is_some_and(is_unchanged) {
         changes.push(Change::Declare { object, declaration: now });
     }
 }

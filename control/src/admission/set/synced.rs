@@ -50,13 +50,13 @@ pub(crate) fn drifted_objects(state: &State, release: &Release, now: Timestamp) 
         spec
     };
     let policy = |service: &Service| service.autoscale.as_ref().map(|it| it.policy.clone());
-    let differs = |name: &str| {
+    let has_drifted = |name: &str| {
         let current = state.service_by_name(name).map(|it| (comparable(it.desired_spec()), policy(it)));
         current != restored.service_by_name(name).map(|it| (comparable(&it.spec), policy(it)))
     };
     let outcomes = object_outcomes(state, &restored, &set).into_iter();
     let drifted =
-        outcomes.filter(|it| it.change != Done::Unchanged && (it.kind != "service" || differs(&it.name)));
+        outcomes.filter(|it| it.change != Done::Unchanged && (it.kind != "service" || has_drifted(&it.name)));
     let suspended = suspended_services(state, &set).map(|it| format!("service {}", it.spec.name));
     drifted.map(|it| format!("{} {}", it.kind, it.name)).chain(suspended).collect()
 }
@@ -171,9 +171,9 @@ fn with_running_versions(state: &State, set: &DeclaredSet) -> DeclaredSet {
         for (kind, file) in containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {
             let running = current.iter().flat_map(|spec| &spec.task.containers);
             let mut running = running.flat_map(|it| it.options.content_files());
-            let same = running.find(|(its_kind, it)| *its_kind == kind && it.name == file.name);
+            let matching = running.find(|(its_kind, it)| *its_kind == kind && it.name == file.name);
             (file.content, file.version, file.payload, file.template) =
-                same.map(|(_, it)| (it.content, it.version, it.payload, it.template)).unwrap_or_default();
+                matching.map(|(_, it)| (it.content, it.version, it.payload, it.template)).unwrap_or_default();
         }
     }
     set

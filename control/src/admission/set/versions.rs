@@ -64,9 +64,11 @@ pub(super) fn keep_stable_versions(
         let mut task = TaskSpec { force: stable.force, ..TaskSpec::clone(&spec.task) };
         let mut has_new_data = false;
         for (_, file) in task.containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {
-            if let Some(kept) = stable.counterpart_of(file).filter(|it| !restored.contains(&it.content)) {
-                has_new_data |= state.is_current_data(file) && !state.is_current_data(kept);
-                (file.version, file.payload) = (kept.version, kept.payload);
+            if let Some(stable_file) =
+                stable.counterpart_of(file).filter(|it| !restored.contains(&it.content))
+            {
+                has_new_data |= state.is_current_data(file) && !state.is_current_data(stable_file);
+                (file.version, file.payload) = (stable_file.version, stable_file.payload);
             }
         }
         if task == **stable && has_new_data {

@@ -195,13 +195,13 @@ fn admit_each<T>(
     now: Timestamp,
     admit: impl Fn(&State, T) -> AdmissionResult,
 ) -> Result<Vec<Change>, Rejection> {
-    let (mut transaction, mut all) =
+    let (mut transaction, mut all_changes) =
         (Transaction::new(state.clone(), state.applied_index() + 1, now), Vec::new());
     for item in items {
         for change in admit(&transaction.state, item)?.0 {
             transaction.apply(&change).map_err(|stale| Rejection::Conflict(stale.to_string()))?;
-            all.push(change);
+            all_changes.push(change);
         }
     }
-    Ok(all)
+    Ok(all_changes)
 }

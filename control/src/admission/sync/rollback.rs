@@ -22,12 +22,12 @@ pub fn sync_rollback_targets<'a>(
     let mut targets = Vec::new();
     for (name, stack) in &stacks {
         let (releases, current) = (state.releases_of(name), current_release(state, name, stack));
-        let earlier = releases.iter().filter(|it| match index {
+        let earlier_releases = releases.iter().filter(|it| match index {
             Some(index) => it.index <= index && it.rollback_to.is_none(),
             None => current.is_some_and(|current| it.number < current.number),
         });
         // An earlier rollback stands for its target, so the release that it left is skipped.
-        match earlier.map(|it| original(state, it)).rfind(|it| is_good(stack, it)) {
+        match earlier_releases.map(|it| original(state, it)).rfind(|it| is_good(stack, it)) {
             Some(release) if stack.release == 0 || current.is_none_or(|it| it.number != release.number) => {
                 targets.push(release)
             }

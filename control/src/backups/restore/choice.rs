@@ -61,11 +61,12 @@ impl Catalog {
         name: &str,
     ) -> Result<&(String, SnapshotInfo), Rejection> {
         let cluster = state.cluster().map(|cluster| cluster.id.to_string());
-        let own = self.newest(|it| name == LATEST && Some(&it.cluster) == cluster.as_ref());
-        own.filter(|(_, it)| {
-            !is_emptied(state, volume, it) && self.vanished_successor(state, volume, it).is_none()
-        })
-        .map_or_else(|| self.choose(state, volume, name), Ok)
+        let own_newest = self.newest(|it| name == LATEST && Some(&it.cluster) == cluster.as_ref());
+        own_newest
+            .filter(|(_, it)| {
+                !is_emptied(state, volume, it) && self.vanished_successor(state, volume, it).is_none()
+            })
+            .map_or_else(|| self.choose(state, volume, name), Ok)
     }
 
     /// The snapshot that was taken closest to one of another volume, by the same cluster.
@@ -89,8 +90,8 @@ impl Catalog {
         (destination, chosen): &(String, SnapshotInfo),
     ) -> Vec<(String, SnapshotInfo)> {
         let run = (chosen.time, &chosen.cluster, chosen.generation);
-        let others = self.snapshots.iter().filter(|(name, _)| name != destination);
-        others.filter(|(_, it)| (it.time, &it.cluster, it.generation) == run).cloned().collect()
+        let other_destinations = self.snapshots.iter().filter(|(name, _)| name != destination);
+        other_destinations.filter(|(_, it)| (it.time, &it.cluster, it.generation) == run).cloned().collect()
     }
 
     /// A warning if the newest snapshot is less than half the size of an earlier one, as after `volume reset`.
@@ -110,12 +111,12 @@ impl Catalog {
         by_time.sort_by_key(|it| it.time);
         let clusters: BTreeMap<_, _> = by_time.into_iter().map(|it| (&it.cluster, it)).collect();
         if clusters.len() > 1 {
-            let each = clusters
+            let per_cluster = clusters
                 .iter()
                 .map(|(id, it)| format!("{} of cluster `{}`", describe(it), sanitize_for_display(id)));
             return Some(format!(
                 "several clusters have backed up this volume, most recently with {}; `volume restore --cluster ID` selects one",
-                list(each)
+                list(per_cluster)
             ));
         }
         let recorded = state.backup_policy(volume).and_then(|policy| policy.last_stored.as_ref());
@@ -125,10 +126,10 @@ impl Catalog {
             let (time, errors) = (format_utc(recorded.started_at), self.errors.join("; "));
             return Some(format!("the backup of {time} is newer than {}, but {errors}", describe(newest)));
         }
-        if let Some(why) = self.vanished_successor(state, volume, newest) {
-            return Some(why);
+        if let Some(reason) = self.vanished_successor(state, volume, newest) {
+            return Some(reason);
         }
-        let (why, other) = if is_emptied(state, volume, newest) {
+        let (reason, other) = if is_emptied(state, volume, newest) {
             (
                 "was taken after the volume had started empty",
                 self.newest(|it| it.generation < newest.generation),
@@ -141,7 +142,7 @@ impl Catalog {
                 self.newest(|it| (1..it.generation).contains(&newest.generation)),
             )
         };
-        other.map(|(_, other)| format!("{} {why}, unlike {}", describe(newest), describe(other)))
+        other.map(|(_, other)| format!("{} {reason}, unlike {}", describe(newest), describe(other)))
     }
 
     /// Describes a later backup that was stored in one of the listed destinations, and is no longer there.

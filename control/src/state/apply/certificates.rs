@@ -16,10 +16,12 @@ impl Transaction {
         if existing.as_ref().map_or(0, |existing| existing.version) != version {
             return stale_error(format!("the certificate of {host} has changed"));
         }
-        let lasts = |certificate: &HostCertificate| {
+        let has_persistent_failure = |certificate: &HostCertificate| {
             certificate.failure.as_ref().is_some_and(OrderFailure::is_persistent)
         };
-        if certificate.is_some_and(lasts) && !existing.is_some_and(|existing| lasts(&existing)) {
+        if certificate.is_some_and(has_persistent_failure)
+            && !existing.is_some_and(|existing| has_persistent_failure(&existing))
+        {
             self.record_event(Object::Cluster, EventKind::Updated);
         }
         match certificate {

@@ -58,13 +58,13 @@ impl Transaction {
         &mut self,
         name: &str,
         version: u64,
-        (was, next): (Option<WallTime>, Option<WallTime>),
+        (expected, next): (Option<WallTime>, Option<WallTime>),
         anchor: WallTime,
         missed: u64,
     ) -> Result<(), StaleProposal> {
         self.check_cron_version(name, version)?;
         let job = self.cron_job_mut(name)?;
-        if job.suspended || job.next != was {
+        if job.suspended || job.next != expected {
             return stale_error(format!("the schedule of cron job {name} has changed"));
         }
         (job.next, job.created_at, job.missed) = (next, anchor, job.missed.saturating_add(missed));
@@ -74,12 +74,12 @@ impl Transaction {
     pub(super) fn record_cron_run(
         &mut self,
         name: &str,
-        was: Option<CronRunState>,
+        expected: Option<CronRunState>,
         run: &CronRun,
     ) -> Result<(), StaleProposal> {
         let job = self.cron_job_mut(name)?;
         let recorded = job.history.iter_mut().find(|it| !it.name.is_empty() && it.name == run.name);
-        if recorded.as_ref().map(|it| it.state) != was {
+        if recorded.as_ref().map(|it| it.state) != expected {
             return stale_error(format!("run {} has changed", run.name));
         }
         let dropped = recorded.as_ref().and_then(|it| it.service).filter(|_| run.service.is_none());
@@ -88,7 +88,7 @@ impl Transaction {
             None => job.history.push(run.clone()),
         }
         match run.state {
-            state if was == Some(state) => {}
+            state if expected == Some(state) => {}
             CronRunState::Succeeded => {
                 (job.succeeded, job.last_success) = (job.succeeded + 1, run.finished_at)
             }

@@ -84,11 +84,11 @@ impl Transaction {
     pub(super) fn set_node_status(
         &mut self,
         id: NodeId,
-        was: NodeStatus,
+        expected: NodeStatus,
         status: NodeStatus,
         message: &str,
     ) -> Result<(), StaleProposal> {
-        if self.require_node(id)?.status != was {
+        if self.require_node(id)?.status != expected {
             return stale_error(format!("the status of node {id} has changed"));
         }
         let at = self.proposed_at;
@@ -160,13 +160,13 @@ impl Transaction {
         self.update_cluster(cluster.meta.version, |cluster| cluster.epoch = epoch)?;
         self.change_node(id, |node| node.addr = addr.into())?;
         self.forget_moves();
-        let others: Vec<NodeId> = self
+        let other_nodes: Vec<NodeId> = self
             .state
             .nodes()
             .filter(|node| node.raft.is_some() && node.id != id)
             .map(|node| node.id)
             .collect();
-        others.into_iter().try_for_each(|other| self.change_node(other, |node| node.raft = None))
+        other_nodes.into_iter().try_for_each(|other| self.change_node(other, |node| node.raft = None))
     }
 
     pub(super) fn reassign_raft_id(&mut self, id: NodeId, lost: Option<RaftId>) -> Result<(), StaleProposal> {

@@ -45,8 +45,8 @@ pub(super) fn desired_state_reason(state: &State, task: &Task, desired: Desired)
         if let Some(volume) = task.spec.volumes().find(is_backed_up) {
             return truncate_reason(&format!("stopped for a backup of volume {volume}"));
         }
-        if let Some(why) = service.move_reason(task.id) {
-            return truncate_reason(&format!("rebalanced: {why}"));
+        if let Some(reason) = service.move_reason(task.id) {
+            return truncate_reason(&format!("rebalanced: {reason}"));
         }
         if !matching::may_stay_on_node(&service.spec.task.placement, node) {
             return format!("its node {name} may no longer run it").into();

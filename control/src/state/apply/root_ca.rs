@@ -44,7 +44,7 @@ impl Transaction {
         &mut self,
         node: NodeId,
         digest: &str,
-        trusts: bool,
+        trusts_new_root: bool,
         moved: bool,
     ) -> Result<(), StaleProposal> {
         let current = self.current_rotation().is_some_and(|rotation| rotation.digest == digest);
@@ -53,7 +53,7 @@ impl Transaction {
         }
         let cluster = self.state.cluster.as_mut().map(Arc::make_mut);
         if let Some(rotation) = cluster.and_then(|cluster| cluster.rotation.as_mut()) {
-            set_membership(&mut rotation.trusted_by, node, trusts);
+            set_membership(&mut rotation.trusted_by, node, trusts_new_root);
             set_membership(&mut rotation.moved, node, moved);
         }
         Ok(())

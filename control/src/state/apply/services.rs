@@ -156,16 +156,16 @@ impl Transaction {
         &mut self,
         id: ServiceId,
         spec_version: u64,
-        was: UpdateState,
+        expected: UpdateState,
         status: &UpdateStatus,
     ) -> Result<(), StaleProposal> {
         let mut service = Service::clone(&*self.require_service(id)?);
         let before = service.update_status.as_ref().map(|status| status.state);
         let is_same_canary = service.canary().map(|it| it.sequence) == status.canary.map(|it| it.sequence);
-        if service.spec_version != spec_version || before != Some(was) || !is_same_canary {
+        if service.spec_version != spec_version || before != Some(expected) || !is_same_canary {
             return stale_error(format!("service {} has changed", service.spec.name));
         }
-        let resumes = was.is_paused() && status.state.is_moving();
+        let resumes = expected.is_paused() && status.state.is_moving();
         let since = if resumes { self.proposed_at } else { status.since };
         let canary = status.canary.map(|it| Canary { sequence: it.sequence + 1, ..it });
         let has_standby = canary.is_some_and(|it| it.phase == CanaryPhase::Standby);
@@ -281,7 +281,8 @@ impl Transaction {
         {
             return stale_error(format!("network {} or its users have changed", network.name));
         }
-        let [offered_to, shared_with] = [offered_to, shared_with].map(|all| all.iter().cloned().collect());
+        let [offered_to, shared_with] =
+            [offered_to, shared_with].map(|names| names.iter().cloned().collect());
         self.put_network(Network { offered_to, shared_with, ..Network::clone(&network) });
         Ok(())
     }
@@ -371,8 +372,9 @@ impl Transaction {
             }
         }
         let ports = &endpoint.ports;
-        let twice = ports.iter().enumerate().any(|(i, port)| ports[..i].iter().any(|it| it.overlaps(port)));
-        if twice { stale_error("a port is published twice") } else { Ok(()) }
+        let has_overlap =
+            ports.iter().enumerate().any(|(i, port)| ports[..i].iter().any(|it| it.overlaps(port)));
+        if has_overlap { stale_error("a port is published twice") } else { Ok(()) }
     }
 
     /// Checks that the networks and the files of a spec still exist.
@@ -427,8 +429,9 @@ impl crate::state::State {
     /// here; the scheduler keeps such tasks apart.
     pub fn port_holder(&self, id: ServiceId, port: &crate::model::PublishedPort) -> Option<&Arc<Service>> {
         self.services().filter(|service| service.id != id).find(|service| {
-            service.endpoint.ports.iter().any(|held| {
-                held.overlaps(port) && (held.mode == PortMode::Ingress || port.mode == PortMode::Ingress)
+            service.endpoint.ports.iter().any(|existing| {
+                existing.overlaps(port)
+                    && (existing.mode == PortMode::Ingress || port.mode == PortMode::Ingress)
             })
         })
     }

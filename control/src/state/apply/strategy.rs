@@ -48,7 +48,7 @@ impl Transaction {
         // Older data was not introduced by this rollout, and other services may long depend on it.
         let since = stable.since.min(old.rollout.at);
         for tried in old.spec.task.content_files() {
-            let Some(kept) = stable.spec.task.counterpart_of(tried) else { continue };
+            let Some(stable_file) = stable.spec.task.counterpart_of(tried) else { continue };
             let Ok(mut content) = self.require_content(tried.content) else { continue };
             let (number, current) = content.current_version();
             // Gateways already serve a certificate, and its predecessor may be about to expire.
@@ -57,15 +57,16 @@ impl Transaction {
             }
             let is_only_change = has_only_new_data(&old.spec.task, &stable.spec.task, content.id);
             let releases = content.declaration.iter().flat_map(|it| self.state.releases_of(&it.owner));
-            let unproven = releases.filter(|it| it.outcome != Some(ReleaseOutcome::Succeeded));
-            let declared = unproven.flat_map(|it| &it.set.contents);
+            let unsuccessful = releases.filter(|it| it.outcome != Some(ReleaseOutcome::Succeeded));
+            let declared = unsuccessful.flat_map(|it| &it.set.contents);
             let declared = declared.filter(|it| (it.kind, &it.name) == (content.kind, &content.name));
             let declared = Vec::from_iter(declared.map(|it| it.payload));
             let newer = content.versions.values_mut().filter(|it| !it.rejected).skip(1).collect::<Vec<_>>();
             for version in newer.into_iter().rev() {
                 let is_same = |other: &PayloadId| self.state.has_same_data(version.payload, *other);
                 let is_manual = !declared.iter().any(is_same);
-                if version.created_at < since || is_same(&kept.payload) || is_manual && !is_only_change {
+                if version.created_at < since || is_same(&stable_file.payload) || is_manual && !is_only_change
+                {
                     break;
                 }
                 version.rejected = true;
@@ -86,12 +87,12 @@ impl Transaction {
         let returns = old.stable_revision().is_some_and(|it| it.spec.task == new.spec.task);
         let is_promoted = old.active_canary().is_none();
         let discards_canary = !is_promoted || returns;
-        let wanted = self.state.tasks_of(old.id).filter(|task| task.is_wanted());
-        let (mut discarded, kept): (Vec<_>, Vec<_>) =
-            wanted.cloned().partition(|it| is_canary(it) == discards_canary);
+        let wanted_tasks = self.state.tasks_of(old.id).filter(|task| task.is_wanted());
+        let (mut discarded, retained): (Vec<_>, Vec<_>) =
+            wanted_tasks.cloned().partition(|it| is_canary(it) == discards_canary);
         // A promoted task without a standby is replaced as in any rollback.
         let served: BTreeSet<_> =
-            kept.iter().filter(|task| task.is_serving()).map(|task| task.slot).collect();
+            retained.iter().filter(|task| task.is_serving()).map(|task| task.slot).collect();
         discarded.retain(|task| !(is_promoted && returns) || served.contains(&task.slot));
         discarded.iter().try_for_each(|task| self.set_desired(task.id, Desired::Shutdown))
     }
@@ -101,8 +102,8 @@ impl Transaction {
 fn has_only_new_data(canary: &TaskSpec, stable: &TaskSpec, content: ContentId) -> bool {
     let mut task = TaskSpec { force: stable.force, ..canary.clone() };
     for (_, file) in task.containers.iter_mut().flat_map(|it| it.options.content_files_mut()) {
-        if let Some(kept) = stable.counterpart_of(file).filter(|it| it.content == content) {
-            (file.version, file.payload) = (kept.version, kept.payload);
+        if let Some(stable_file) = stable.counterpart_of(file).filter(|it| it.content == content) {
+            (file.version, file.payload) = (stable_file.version, stable_file.payload);
         }
     }
     task == *stable

@@ -105,8 +105,8 @@ impl Transaction {
         }
         let at = self.proposed_at;
         let has_preempted = task.status.nominated_node == Some(node);
-        let why = if has_preempted { "it preempted tasks with a lower priority" } else { "" };
-        self.move_task(id, Actor::Managers, why.into(), |task| {
+        let reason = if has_preempted { "it preempted tasks with a lower priority" } else { "" };
+        self.move_task(id, Actor::Managers, reason.into(), |task| {
             task.status.nominated_node = None;
             task.claims.clone_from(claims);
             task.node = Some(node);
@@ -126,8 +126,8 @@ impl Transaction {
         victims: &[TaskId],
     ) -> Result<(), StaleProposal> {
         let task = self.require_task(id)?;
-        let waits = task.observed == Observed::Pending && task.is_wanted();
-        let Some(service) = self.state.service(task.service).filter(|_| waits).cloned() else {
+        let is_pending = task.observed == Observed::Pending && task.is_wanted();
+        let Some(service) = self.state.service(task.service).filter(|_| is_pending).cloned() else {
             return stale_error(format!("task {id} is not waiting for a node"));
         };
         if node.is_some_and(|node| self.state.node(node).is_none_or(|node| !node.accepts_tasks())) {
@@ -196,18 +196,18 @@ impl Transaction {
 
     /// Whether a node has these named resources, and no other task holds them.
     fn check_claims(&self, node: NodeId, claims: &ResourceClaims) -> Result<(), StaleProposal> {
-        let stocks = self.state.node(node).map(|node| &node.description.generic);
+        let inventory = self.state.node(node).map(|node| &node.description.generic);
         for (kind, names) in claims {
-            let there = match stocks.and_then(|stocks| stocks.get(kind)) {
+            let there = match inventory.and_then(|inventory| inventory.get(kind)) {
                 Some(GenericResource::Named(there)) => names.is_subset(there),
                 Some(GenericResource::Count(_)) | None => false,
             };
-            let taken = self
+            let is_taken = self
                 .state
                 .tasks_on(node)
                 .filter(|task| task.is_live())
-                .any(|task| task.claims.get(kind).is_some_and(|held| !held.is_disjoint(names)));
-            if !there || taken {
+                .any(|task| task.claims.get(kind).is_some_and(|claimed| !claimed.is_disjoint(names)));
+            if !there || is_taken {
                 return stale_error(format!(
                     "the requested {kind} resources are not available on node {node}"
                 ));
@@ -234,8 +234,8 @@ impl Transaction {
         if desired == task.desired {
             return Ok(());
         }
-        let why = reason::desired_state_reason(&self.state, &task, desired);
-        self.move_task(id, Actor::Managers, why, |task| task.desired = desired)
+        let reason = reason::desired_state_reason(&self.state, &task, desired);
+        self.move_task(id, Actor::Managers, reason, |task| task.desired = desired)
     }
 
     pub(super) fn apply_report(&mut self, report: &Report) -> Result<(), StaleProposal> {

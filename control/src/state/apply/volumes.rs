@@ -40,9 +40,9 @@ impl Transaction {
     /// Drops the volume moves recorded in an older state without aborting them. They may have completed since, so their
     /// source copies must stay sealed.
     pub(super) fn forget_moves(&mut self) {
-        let moving: Vec<_> =
+        let moving_volumes: Vec<_> =
             self.state.cluster_volumes().filter(|it| it.transfer.is_some()).cloned().collect();
-        for volume in moving {
+        for volume in moving_volumes {
             let volume = Volume { transfer: None, version: self.index, ..Volume::clone(&volume) };
             self.state.cluster_volumes.insert(volume.name.clone(), Arc::new(volume));
         }

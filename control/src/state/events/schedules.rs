@@ -88,7 +88,7 @@ fn suspension(old: bool, new: bool) -> Attributes {
 }
 
 /// The attributes that have a value.
-fn attributes<const N: usize>(all: [(&str, &String); N]) -> Attributes {
-    let present = all.into_iter().filter(|(_, value)| !value.is_empty());
+fn attributes<const N: usize>(pairs: [(&str, &String); N]) -> Attributes {
+    let present = pairs.into_iter().filter(|(_, value)| !value.is_empty());
     present.map(|(name, value)| (name.to_owned(), truncate_error(value))).collect()
 }

@@ -31,15 +31,15 @@ impl EventCollector {
                 &[("state", "waiting"), ("message", &new.confirmation)],
             );
         }
-        for (path, why) in new.rejected.iter().filter(|(path, _)| !old.rejected.contains_key(*path)) {
-            self.add_sync_event(name, Action::Fail, &[("path", path), ("message", why)]);
+        for (path, reason) in new.rejected.iter().filter(|(path, _)| !old.rejected.contains_key(*path)) {
+            self.add_sync_event(name, Action::Fail, &[("path", path), ("message", reason)]);
         }
         for stack in old.stacks.keys().filter(|stack| !new.stacks.contains_key(*stack)) {
             self.add_sync_event(name, Action::Update, &[("stack", local_name(stack)), ("state", "removed")]);
         }
         for (stack, now) in &new.stacks {
-            let then = old.stacks.get(stack).unwrap_or(&absent);
-            if let Some((action, commit, message)) = stack_event(then, now) {
+            let previous = old.stacks.get(stack).unwrap_or(&absent);
+            if let Some((action, commit, message)) = stack_event(previous, now) {
                 let (stack, commit, state) = (local_name(stack), short_commit(commit), new.status_of(now));
                 let details = [("stack", stack), ("commit", commit), ("state", state), ("message", message)];
                 self.add_sync_event(name, action, &details);
@@ -57,16 +57,16 @@ impl EventCollector {
 }
 
 /// The action, commit and message of a change to a stack. A commit that does not affect the stack is no event.
-fn stack_event<'a>(then: &SyncedStack, now: &'a SyncedStack) -> Option<(Action, &'a str, &'a str)> {
-    if now.failed_release > then.failed_release {
+fn stack_event<'a>(previous: &SyncedStack, now: &'a SyncedStack) -> Option<(Action, &'a str, &'a str)> {
+    if now.failed_release > previous.failed_release {
         return Some((Action::Fail, now.failed_commits.last()?, &now.failure));
     }
-    let is_new = (then.state, &then.message) != (now.state, &now.message);
+    let is_new = (previous.state, &previous.message) != (now.state, &now.message);
     let action = match now.state {
-        SyncState::Deploying if now.release > then.release => Action::Start,
+        SyncState::Deploying if now.release > previous.release => Action::Start,
         SyncState::Synced if is_new => Action::Succeed,
         SyncState::Failed if is_new => Action::Fail,
-        _ if is_new || (then.paused, &then.drift) != (now.paused, &now.drift) => Action::Update,
+        _ if is_new || (previous.paused, &previous.drift) != (now.paused, &now.drift) => Action::Update,
         _ => return None,
     };
     Some((action, &now.commit, &now.message))

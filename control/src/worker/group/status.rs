@@ -75,10 +75,13 @@ impl Group {
             status.is_ready &=
                 ready || index > 0 && history.is_done && self.progress.result_of != Some(index);
             // To the managers, an unhealthy task either keeps running or is replaced; a restart is neither.
-            let counted = if health == Health::Unhealthy && !is_kept { Health::Starting } else { health };
+            let effective_health =
+                if health == Health::Unhealthy && !is_kept { Health::Starting } else { health };
             let worst_first = [Health::Unhealthy, Health::Starting, Health::Healthy];
-            status.health =
-                worst_first.into_iter().find(|it| [status.health, counted].contains(it)).unwrap_or(counted);
+            status.health = worst_first
+                .into_iter()
+                .find(|it| [status.health, effective_health].contains(it))
+                .unwrap_or(effective_health);
             if let Some((reason, detail)) = self.describe_problem(index, state).filter(|_| !is_stopping) {
                 let is_error = matches!(reason, TaskReason::Restarting | TaskReason::Unhealthy);
                 let text = if is_error { &mut status.error } else { &mut status.message };
@@ -98,9 +101,9 @@ impl Group {
         let has_stopped = self.progress.containers.iter().all(|it| it.pid.is_none());
         let index = self.progress.result_of.filter(|_| has_stopped)?;
         let history = self.progress.containers.get(index)?;
-        let described = format!("container {}: {}", self.spec.containers[index].name, history.last_exit);
+        let description = format!("container {}: {}", self.spec.containers[index].name, history.last_exit);
         Some(match &self.members[index].exit {
-            Some(Observation::Gone) => Observation::Lost(described),
+            Some(Observation::Gone) => Observation::Lost(description),
             Some(exit)
                 if index == 0 || matches!(exit, Observation::Lost(_) | Observation::Interrupted(_)) =>
             {
@@ -109,7 +112,7 @@ impl Group {
             None if index == 0 => {
                 Observation::Ended { exit_code: history.exit_code, error: history.last_exit.clone() }
             }
-            _ => Observation::Ended { exit_code: history.exit_code, error: described },
+            _ => Observation::Ended { exit_code: history.exit_code, error: description },
         })
     }
 

@@ -59,12 +59,12 @@ impl Run {
             let Some(freeze) = freeze else { continue };
             self.handle.begin_step("copying with the writers frozen", 0);
             // A round that outlasts the freeze continues, and shortens the next attempt.
-            let began = Instant::now();
+            let started_at = Instant::now();
             let (copied, frozen) = self.copy_round(staged, Writers::Frozen(freeze)).await?;
             if let Some(frozen) = frozen {
                 return Ok((copied, paused + frozen));
             }
-            (staged, last) = (copied, began.elapsed());
+            (staged, last) = (copied, started_at.elapsed());
             paused += last.min(limit);
         }
         let took = if last > limit { format!(", the last of which took {last:.1?}") } else { String::new() };
@@ -106,9 +106,9 @@ impl Run {
     async fn catch_up(&self, mut staged: StagedCopy) -> Result<StagedCopy> {
         self.handle.begin_step("copying recent changes", 0);
         for _ in 0..CATCH_UP_ROUNDS_MAX {
-            let began = Instant::now();
+            let started_at = Instant::now();
             (staged, _) = self.copy_round(staged, Writers::Running).await?;
-            if began.elapsed() < SHORT_ROUND {
+            if started_at.elapsed() < SHORT_ROUND {
                 break;
             }
         }

@@ -24,10 +24,10 @@ pub(super) async fn download_as_stale(
     });
     let copy = created.await.context("cannot store the snapshot on the node")?;
 
-    let (counter, counted) = watch::channel(0);
+    let (counter, downloaded_bytes) = watch::channel(0);
     let status = |generation| {
         let step = format!("downloading from {}", source.name);
-        let progress = Some(pb::BackupProgress { step, bytes: *counted.borrow(), total_bytes });
+        let progress = Some(pb::BackupProgress { step, bytes: *downloaded_bytes.borrow(), total_bytes });
         pb::DownloadVolumeBackupStatus { progress, generation }
     };
     let disconnected = async {

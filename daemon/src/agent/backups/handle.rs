@@ -65,8 +65,9 @@ impl RunHandle {
         });
     }
 
-    pub(super) fn set_needs_writers_stopped(&self, needs: bool) {
-        self.status
-            .send_if_modified(|status| std::mem::replace(&mut status.needs_writers_stopped, needs) != needs);
+    pub(super) fn set_needs_writers_stopped(&self, is_needed: bool) {
+        self.status.send_if_modified(|status| {
+            std::mem::replace(&mut status.needs_writers_stopped, is_needed) != is_needed
+        });
     }
 }

@@ -48,7 +48,7 @@ impl BackupHost {
         self.executor
             .run_hook(container, command, limit)
             .await
-            .map_err(|why| anyhow!("the {name} hook {}", why.replace(char::is_control, " ")))
+            .map_err(|reason| anyhow!("the {name} hook {}", reason.replace(char::is_control, " ")))
     }
 
     /// Runs the `after` hook if it is owed, and records the outcome.
@@ -94,11 +94,11 @@ impl BackupHost {
 
     fn wanted_tasks(&self, service: &str) -> Vec<rswarm_control::ids::TaskId> {
         let assignment = self.assignment.borrow();
-        let wanted = assignment
+        let tasks = assignment
             .tasks
             .values()
             .filter(|it| !it.is_terminal && matches!(it.desired_state, Desired::Ready | Desired::Running));
-        wanted.filter(|task| task.service.to_string() == service).map(|task| task.id).collect()
+        tasks.filter(|task| task.service.to_string() == service).map(|task| task.id).collect()
     }
 }
 

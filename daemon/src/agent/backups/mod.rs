@@ -77,8 +77,8 @@ impl BackupService {
     fn find_or_start(&self, job: pb::VolumeBackupJob, spec: BackupSpec) -> Arc<RunHandle> {
         let mut runs = locked(&self.0.runs);
         let runs = runs.entry(job.volume.clone()).or_default();
-        if let Some(known) = runs.iter().find(|run| run.id == job.run) {
-            return known.clone();
+        if let Some(existing) = runs.iter().find(|run| run.id == job.run) {
+            return existing.clone();
         }
         let (handle, previous) = (RunHandle::new(job.run), runs.first().cloned());
         runs.insert(0, handle.clone());

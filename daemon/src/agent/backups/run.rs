@@ -144,9 +144,9 @@ impl Run {
         if spec.before.is_empty() && spec.after.is_empty() {
             return Ok(());
         }
-        let found = host.hook_container(service, &self.job.volume);
+        let lookup = host.hook_container(service, &self.job.volume);
         let container =
-            self.handle.report_if_slow("waiting for the container that runs the hooks", found).await?;
+            self.handle.report_if_slow("waiting for the container that runs the hooks", lookup).await?;
         if !spec.after.is_empty() {
             record.owed_hook = Some(OwedHook {
                 command: spec.after.clone(),
@@ -204,9 +204,9 @@ impl Run {
 
     /// The directory of the volume's files.
     async fn find_data(&self) -> Result<PathBuf> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         while let Err(error) = self.check_generation().await {
-            ensure!(began.elapsed() < GENERATION_TIMEOUT, error);
+            ensure!(started_at.elapsed() < GENERATION_TIMEOUT, error);
             sleep(REPORT_INTERVAL).await;
         }
         let data = self.shared.host.store.data_path(&self.job.volume)?;

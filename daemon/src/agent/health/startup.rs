@@ -33,7 +33,7 @@ pub(super) fn labels(spec: &ContainerSpec, config: &ImageConfig) -> impl Iterato
         STANDARD_NO_PAD.encode(pb::Readiness::from(&startup).encode_to_vec())
     });
     let has_limit = options.scratch.iter().any(|mount| !mount.in_memory && mount.size_bytes > 0);
-    let all = [
+    let entries = [
         (STARTUP_LABEL, probe.or((!options.post_start.is_empty()).then(String::new))),
         (LIVENESS_LABEL, options.liveness_only.then(String::new)),
         (
@@ -45,7 +45,7 @@ pub(super) fn labels(spec: &ContainerSpec, config: &ImageConfig) -> impl Iterato
             (!options.ready_delay.is_zero()).then(|| options.ready_delay.as_millis().to_string()),
         ),
     ];
-    all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)))
+    entries.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)))
 }
 
 /// The time that remains until a container's first readiness probe.
@@ -127,10 +127,10 @@ impl HealthChecker {
     }
 
     async fn enforce_disk_limits(self, layer_limit: Option<u64>) {
-        let mut pause = SCRATCH_POLL_INTERVAL;
+        let mut delay = SCRATCH_POLL_INTERVAL;
         loop {
-            sleep(pause).await;
-            let began = Instant::now();
+            sleep(delay).await;
+            let started_at = Instant::now();
             let (executor, id) = (self.executor.clone(), self.container.clone());
             let layer = crate::background::spawn_blocking(move || {
                 let (limit, used) = (layer_limit?, executor.writable_layer_bytes(&id)?);
@@ -145,7 +145,7 @@ impl HealthChecker {
                 return self.send_observation(Observation::Unhealthy(message)).await;
             }
             // A volume with many files takes at most a twentieth of a CPU.
-            pause = SCRATCH_POLL_INTERVAL.max(began.elapsed() * 20);
+            delay = SCRATCH_POLL_INTERVAL.max(started_at.elapsed() * 20);
         }
     }
 }

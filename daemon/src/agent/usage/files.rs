@@ -35,15 +35,18 @@ pub fn measure_disks(
     layers: &LayerSizeCache,
     deadline: Option<Instant>,
 ) -> Vec<pb::DiskUse> {
-    let disk = |(of, path): (&&'static str, &PathBuf)| {
+    let disk = |(name, path): (&&'static str, &PathBuf)| {
         let stats = rustix::fs::statvfs(path).ok()?;
         let used_bytes = deadline.and_then(|deadline| {
-            let disk_usage =
-                if *of == IMAGES_LABEL { images(path, layers, deadline) } else { disk_usage(path, deadline) };
+            let disk_usage = if *name == IMAGES_LABEL {
+                images(path, layers, deadline)
+            } else {
+                disk_usage(path, deadline)
+            };
             disk_usage.ok()
         });
         Some(pb::DiskUse {
-            of: (*of).to_owned(),
+            of: (*name).to_owned(),
             total_bytes: stats.f_blocks.saturating_mul(stats.f_frsize),
             free_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
             used_bytes,
@@ -95,21 +98,21 @@ pub(super) fn disk_usage(path: &Path, deadline: Instant) -> Result<u64, Deadline
     let Ok(root) = fs::symlink_metadata(path) else { return Ok(0) };
     let mut linked = BTreeSet::new();
     let mut sum = root.blocks() * SECTOR_BYTES;
-    let mut left = Vec::from_iter(root.is_dir().then(|| path.to_path_buf()));
-    while let Some(directory) = left.pop() {
+    let mut pending_dirs = Vec::from_iter(root.is_dir().then(|| path.to_path_buf()));
+    while let Some(directory) = pending_dirs.pop() {
         let Ok(entries) = fs::read_dir(&directory) else { continue };
         for entry in entries.map_while(io::Result::ok) {
             if Instant::now() >= deadline {
                 return Err(DeadlineExceeded);
             }
-            let Ok(found) = entry.metadata() else { continue };
-            let counted = found.is_dir() || found.nlink() == 1 || linked.insert(found.ino());
-            if found.dev() != root.dev() || !counted {
+            let Ok(metadata) = entry.metadata() else { continue };
+            let should_count = metadata.is_dir() || metadata.nlink() == 1 || linked.insert(metadata.ino());
+            if metadata.dev() != root.dev() || !should_count {
                 continue;
             }
-            sum += found.blocks() * SECTOR_BYTES;
-            if found.is_dir() {
-                left.push(entry.path());
+            sum += metadata.blocks() * SECTOR_BYTES;
+            if metadata.is_dir() {
+                pending_dirs.push(entry.path());
             }
         }
     }

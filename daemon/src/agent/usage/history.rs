@@ -70,9 +70,9 @@ impl Default for Samples {
 impl History {
     /// The history that the previous daemon handed over with its sockets, or an empty one.
     pub fn from_handover(sockets: &mut Sockets, now: Timestamp) -> Self {
-        let Some(left) = sockets.remove(HANDOVER_NAME) else { return Self::default() };
-        match read(left) {
-            Ok(left) => Self { samples: Mutex::new(Samples::from_handover(left, now)), ..Self::default() },
+        let Some(memfd) = sockets.remove(HANDOVER_NAME) else { return Self::default() };
+        match read(memfd) {
+            Ok(memfd) => Self { samples: Mutex::new(Samples::from_handover(memfd, now)), ..Self::default() },
             Err(error) => {
                 tracing::debug!(%error, "cannot read the resource usage history from the previous daemon");
                 Self::default()
@@ -82,11 +82,11 @@ impl History {
 
     /// Hands the samples over to the next daemon, if there are any.
     pub fn hand_over(&self, sockets: &mut Sockets, now: Timestamp) {
-        let left = self.lock_samples().to_handover(now);
-        if left.hour.is_empty() {
+        let handover = self.lock_samples().to_handover(now);
+        if handover.hour.is_empty() {
             return;
         }
-        match write_to_memfd(&left) {
+        match write_to_memfd(&handover) {
             Ok(file) => drop(sockets.insert(HANDOVER_NAME.to_owned(), file)),
             Err(error) => {
                 tracing::debug!(%error, "cannot hand over the resource usage history to the next daemon")
@@ -154,22 +154,22 @@ impl Samples {
         }
     }
 
-    fn from_handover(left: pb::UseLeft, now: Timestamp) -> Self {
-        let away_ms = now.0.saturating_sub(left.at_ms);
+    fn from_handover(handover: pb::UseLeft, now: Timestamp) -> Self {
+        let away_ms = now.0.saturating_sub(handover.at_ms);
         Self {
-            first_index: left.end.saturating_add(away_ms / SAMPLE_INTERVAL.as_millis() as u64),
-            last_hour: RingBuffers::from_proto(SAMPLES_PER_HOUR, left.end, left.hour),
-            last_day: RingBuffers::from_proto(BUCKETS_PER_DAY, left.day_end, left.day),
-            ledger: Ledger(left.ledger.unwrap_or_default()),
-            traffic: traffic::Traffic::new(left.traffic_hour, left.traffic_day),
+            first_index: handover.end.saturating_add(away_ms / SAMPLE_INTERVAL.as_millis() as u64),
+            last_hour: RingBuffers::from_proto(SAMPLES_PER_HOUR, handover.end, handover.hour),
+            last_day: RingBuffers::from_proto(BUCKETS_PER_DAY, handover.day_end, handover.day),
+            ledger: Ledger(handover.ledger.unwrap_or_default()),
+            traffic: traffic::Traffic::new(handover.traffic_hour, handover.traffic_day),
         }
     }
 }
 
 /// Writes the message to a memfd.
-fn write_to_memfd(left: &pb::UseLeft) -> io::Result<OwnedFd> {
+fn write_to_memfd(handover: &pb::UseLeft) -> io::Result<OwnedFd> {
     let mut file = File::from(memfd_create("rswarm-use", MemfdFlags::CLOEXEC)?);
-    file.write_all(&left.encode_to_vec())?;
+    file.write_all(&handover.encode_to_vec())?;
     Ok(file.into())
 }
 
@@ -198,13 +198,13 @@ impl CounterSnapshot {
 
     /// The usage since `before`, summed by namespace.
     fn namespace_usage_since(&self, before: &Self, assignment: &Assignment) -> pb::UsePeriod {
-        let (passed, end_ms) = (self.taken_at - before.taken_at, crate::clock::now().0);
-        let (sampled_ms, mut namespaces) = ((passed.as_secs_f64() * 1e3).round() as u64, BTreeMap::new());
+        let (elapsed, end_ms) = (self.taken_at - before.taken_at, crate::clock::now().0);
+        let (sampled_ms, mut namespaces) = ((elapsed.as_secs_f64() * 1e3).round() as u64, BTreeMap::new());
         for (id, now) in &self.tasks.by_container {
             let Some(task) = task_runner::parse_task_id(id).and_then(|id| assignment.tasks.get(&id)) else {
                 continue;
             };
-            let used = usage_since(now, before.tasks.by_container.get(id), passed);
+            let used = usage_since(now, before.tasks.by_container.get(id), elapsed);
             let reserved = task.spec.total_reservations();
             let per_second = pb::NamespaceUse {
                 cpu_seconds: used.nano_cpus as f64 / 1e9,
@@ -225,12 +225,12 @@ impl CounterSnapshot {
             memory_bytes: machine_load::memory_total_and_used().1,
             pids: 0,
         };
-        let passed = self.taken_at - before.taken_at;
+        let elapsed = self.taken_at - before.taken_at;
         let tasks = self.tasks.by_container.iter().filter_map(|(id, now)| {
             let task = task_runner::parse_task_id(id)?;
             Some((
                 task.to_string(),
-                to_measurement(usage_since(now, before.tasks.by_container.get(id), passed)),
+                to_measurement(usage_since(now, before.tasks.by_container.get(id), elapsed)),
             ))
         });
         std::iter::once((String::new(), to_measurement(machine))).chain(tasks).collect()
@@ -253,7 +253,7 @@ pub async fn run_sampler(
     run_dir: std::path::PathBuf,
     stop: CancellationToken,
 ) {
-    let (begun, first) = (Instant::now(), history.lock_samples().first_index);
+    let (started_at, first) = (Instant::now(), history.lock_samples().first_index);
     let mut steps = interval(SAMPLE_INTERVAL);
     steps.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut before: Option<CounterSnapshot> = None;
@@ -264,7 +264,7 @@ pub async fn run_sampler(
         }
         let now = CounterSnapshot::capture(&executor).await;
         if let Some(before) = &before {
-            let step = first.saturating_add(begun.elapsed().as_secs() / SAMPLE_INTERVAL.as_secs());
+            let step = first.saturating_add(started_at.elapsed().as_secs() / SAMPLE_INTERVAL.as_secs());
             history.lock_samples().add(step, now.usage_since(before));
             let sample = now.namespace_usage_since(before, &assignment.borrow());
             history.lock_samples().ledger.add(sample);

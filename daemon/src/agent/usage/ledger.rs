@@ -51,10 +51,10 @@ impl Ledger {
 /// Adds the usage of each namespace to `sums`, multiplied by `factor`.
 pub fn add_usage<'a>(
     sums: &mut BTreeMap<String, pb::NamespaceUse>,
-    more: impl IntoIterator<Item = (&'a String, &'a pb::NamespaceUse)>,
+    additions: impl IntoIterator<Item = (&'a String, &'a pb::NamespaceUse)>,
     factor: f64,
 ) {
-    for (namespace, used) in more {
+    for (namespace, used) in additions {
         let sum = sums.entry(namespace.clone()).or_default();
         sum.cpu_seconds += used.cpu_seconds * factor;
         sum.memory_byte_seconds += used.memory_byte_seconds * factor;

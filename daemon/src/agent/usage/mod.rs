@@ -83,10 +83,10 @@ impl UsageCollector {
                 measured,
             ))
         };
-        let (ticks, begun, before) =
+        let (ticks, started_at, before) =
             (machine_load::CpuTicks::now(), Instant::now(), self.executor.sample_usage().await);
         tokio::time::sleep(CPU_SAMPLE_DURATION).await;
-        let (elapsed, after) = (begun.elapsed(), self.executor.sample_usage().await);
+        let (elapsed, after) = (started_at.elapsed(), self.executor.sample_usage().await);
         let total = pb::Used {
             nano_cpus: machine::nano_cpus(),
             memory_bytes: machine::memory_bytes(),

@@ -24,12 +24,12 @@ pub(super) struct VolumeSizes {
 
 impl VolumeSizes {
     pub(super) async fn measure(&self, store: Arc<VolumeStore>) -> Option<pb::VolumeUse> {
-        let (begun, latest) = (Instant::now(), self.latest.clone());
+        let (started_at, latest) = (Instant::now(), self.latest.clone());
         let idle = self.next_at.clone().try_lock_owned().ok();
-        if let Some(mut next_at) = idle.filter(|at| at.is_none_or(|at| at <= begun)) {
+        if let Some(mut next_at) = idle.filter(|at| at.is_none_or(|at| at <= started_at)) {
             let walk = crate::background::spawn_blocking(move || {
-                latest.store(sum_by_namespace(&store, begun + WALK_TIMEOUT).map(Arc::new));
-                *next_at = Some(Instant::now() + begun.elapsed() * PAUSE_FACTOR);
+                latest.store(sum_by_namespace(&store, started_at + WALK_TIMEOUT).map(Arc::new));
+                *next_at = Some(Instant::now() + started_at.elapsed() * PAUSE_FACTOR);
             });
             let _ = tokio::time::timeout(DISK_USAGE_TIMEOUT, walk).await;
         }

@@ -59,7 +59,7 @@ pub(in crate::agent) async fn export(
     volumes: &NodeVolumes,
     name: &str,
 ) -> Result<Stream<pb::ExportVolumeChunk>, Status> {
-    let hold = volumes.store.pin_volume(name);
+    let pin = volumes.store.pin_volume(name);
     // Use the copies as they are listed, which excludes the empty placeholder created for a reader.
     let store = volumes.store.clone();
     let mut listed = run_blocking(move || store.list_copies(&std::collections::BTreeSet::new()))
@@ -85,7 +85,7 @@ pub(in crate::agent) async fn export(
     let _ = sink.send(Ok(pb::ExportVolumeChunk { is_in_use, ..Default::default() })).await;
     crate::background::spawn(async move {
         let out = BufWriter::with_capacity(wire::BATCH_BYTES, ChunkWriter(sink.clone()));
-        if let Err(error) = run_blocking(move || archive::pack(&path, out).map(|()| drop(hold))).await {
+        if let Err(error) = run_blocking(move || archive::pack(&path, out).map(|()| drop(pin))).await {
             let _ = sink.send(Err(error_status(error))).await;
         }
     });

@@ -89,16 +89,16 @@ impl NodeVolumes {
         let mut has_waited = false;
         loop {
             changes.mark_unchanged();
-            let hold = self.store.pin_volume(name);
+            let pin = self.store.pin_volume(name);
             let copies = self.copies_of(name).await?;
             let assigned = assignment.borrow_and_update().volumes.get(name).cloned();
             match volume_copies::mount_access(name, assigned.as_ref(), &copies, needs_current) {
                 MountAccess::Granted(generation) => {
                     has_waited.then(|| progress(String::new()));
-                    return Ok(MountPermit { generation, _hold: hold });
+                    return Ok(MountPermit { generation, _hold: pin });
                 }
                 MountAccess::Denied(why) => bail!(why),
-                MountAccess::Wait => drop(hold),
+                MountAccess::Wait => drop(pin),
             }
             tokio::select! {
                 changed = assignment.changed() => changed.context("the node is stopping")?,
@@ -132,8 +132,8 @@ impl NodeVolumes {
         loop {
             changes.mark_unchanged();
             self.run_pulls(assigned.as_ref(), &mut pulls, &runner, &dialer);
-            let (this, wanted) = (self.clone(), assigned.clone());
-            let retry = match run_blocking(move || this.reconcile(wanted.as_ref())).await {
+            let (this, desired) = (self.clone(), assigned.clone());
+            let retry = match run_blocking(move || this.reconcile(desired.as_ref())).await {
                 Ok((report, retry)) => {
                     outbox.volumes(report);
                     retry
@@ -174,11 +174,11 @@ impl NodeVolumes {
     ) {
         let targets =
             assigned.into_iter().flat_map(AssignedVolumes::values).filter(|it| it.role != VolumeRole::Home);
-        let wanted: BTreeSet<_> =
+        let desired: BTreeSet<_> =
             targets.filter_map(|it| Some((it.name.clone(), it.active_move.as_ref()?.generation))).collect();
-        pulls.retain(|key, _| wanted.contains(key));
-        self.lock_incoming_moves().retain(|key, _| wanted.contains(key));
-        for key in wanted {
+        pulls.retain(|key, _| desired.contains(key));
+        self.lock_incoming_moves().retain(|key, _| desired.contains(key));
+        for key in desired {
             pulls.entry(key.clone()).or_insert_with(|| {
                 self.lock_incoming_moves().insert(key.clone(), IncomingMove::default());
                 let pull = pull::VolumePull {
@@ -198,8 +198,8 @@ impl NodeVolumes {
         assigned: Option<&AssignedVolumes>,
     ) -> volume::Result<(pb::VolumeNames, Option<Duration>)> {
         let mut retry = None;
-        let mut all = self.store.list_copies(&self.volumes_in_use())?;
-        for (name, copies) in all.iter_mut().filter(|_| assigned.is_some()) {
+        let mut all_copies = self.store.list_copies(&self.volumes_in_use())?;
+        for (name, copies) in all_copies.iter_mut().filter(|_| assigned.is_some()) {
             let volume = assigned.and_then(|assigned| assigned.get(name));
             while let Some(step) = volume_copies::next_step(volume, copies) {
                 match self.store.apply(name, step, crate::clock::now().0, || self.volume_users(name)) {
@@ -218,7 +218,7 @@ impl NodeVolumes {
             }
         }
         for ((name, generation), incoming) in self.lock_incoming_moves().iter() {
-            let copies = all.entry(name.clone()).or_default();
+            let copies = all_copies.entry(name.clone()).or_default();
             let is_same =
                 |copy: &VolumeCopy| (copy.location, copy.generation) == (CopyLocation::Incoming, *generation);
             if !copies.iter().any(|copy| is_same(copy) && copy.stage == MoveStage::Complete) {
@@ -236,7 +236,7 @@ impl NodeVolumes {
                 });
             }
         }
-        let mut copies: Vec<&VolumeCopy> = all.values().flatten().collect();
+        let mut copies: Vec<&VolumeCopy> = all_copies.values().flatten().collect();
         copies.sort_by_key(|copy| copy.generation == 0);
         let names = self.store.retained_names()?.into_iter().take(VOLUMES_MAX).collect();
         Ok((

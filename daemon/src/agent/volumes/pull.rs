@@ -62,8 +62,8 @@ impl VolumePull {
     async fn run_to_completion(&self) -> Result<()> {
         let ((name, generation), transfer) = (self.key.clone(), self.assigned_move()?);
         let copies = self.volumes.copies_of(&name).await?;
-        let wanted = (CopyLocation::Incoming, generation, MoveStage::Complete);
-        if copies.iter().any(|copy| (copy.location, copy.generation, copy.stage) == wanted) {
+        let expected = (CopyLocation::Incoming, generation, MoveStage::Complete);
+        if copies.iter().any(|copy| (copy.location, copy.generation, copy.stage) == expected) {
             return Ok(());
         }
         for image in &transfer.images {
@@ -127,18 +127,20 @@ impl VolumePull {
         let (mut assignment, mut has_caught_up) = (self.volumes.assignment.clone(), false);
         for number in 1_u32.. {
             assignment.mark_unchanged();
-            let (last, began) = (self.assigned_move()?.is_finalizing, Instant::now());
+            let (last, started_at) = (self.assigned_move()?.is_finalizing, Instant::now());
             writer = self.receive_round(&mut connection, writer, last).await?;
-            let took = began.elapsed();
+            let elapsed = started_at.elapsed();
             if last {
                 break;
             }
             if !has_caught_up
-                && (number >= *SYNC_ROUNDS_RANGE.start() && took < FINAL_SYNC_THRESHOLD
+                && (number >= *SYNC_ROUNDS_RANGE.start() && elapsed < FINAL_SYNC_THRESHOLD
                     || number >= *SYNC_ROUNDS_RANGE.end())
             {
                 has_caught_up = true;
-                self.update(|incoming| (incoming.stage, incoming.last_round) = (MoveStage::CaughtUp, took));
+                self.update(|incoming| {
+                    (incoming.stage, incoming.last_round) = (MoveStage::CaughtUp, elapsed)
+                });
                 self.volumes.stage_changed.notify_one();
             }
             if has_caught_up {

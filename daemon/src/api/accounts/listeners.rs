@@ -31,10 +31,10 @@ impl pb::api_listener_server::ApiListener for Control {
         let index = request.get_ref().index;
         self.manager()?.cluster().view().wait_for_index(index).await;
         let status = Some(api_listener::status_at(index).await);
-        let uses = token_uses::last_uses()
+        let last_uses = token_uses::last_uses()
             .into_iter()
             .map(|(id, at_ms)| pb::listener_report::TokenUse { id, at_ms });
-        Ok(Response::new(pb::ListenerReport { status, token_uses: uses.collect() }))
+        Ok(Response::new(pb::ListenerReport { status, token_uses: last_uses.collect() }))
     }
 }
 

@@ -161,8 +161,8 @@ impl Control {
         }
     }
 
-    pub(super) fn login_failure(&self, user: &str, why: &str) -> Status {
-        authentication::reject(&self.caller().identity, "auth.login", user, why)
+    pub(super) fn login_failure(&self, user: &str, reason: &str) -> Status {
+        authentication::reject(&self.caller().identity, "auth.login", user, reason)
     }
 }
 

@@ -144,8 +144,8 @@ impl pb::alerts_server::Alerts for Control {
 }
 
 fn parse_spec(request: &pb::AddReceiverRequest) -> Result<ReceiverSpec, String> {
-    let parse = |what: &str, url: Option<&str>| {
-        url.map(webhook::parse_url).transpose().map_err(|why| format!("the {what} URL {why}"))
+    let parse = |kind: &str, url: Option<&str>| {
+        url.map(webhook::parse_url).transpose().map_err(|reason| format!("the {kind} URL {reason}"))
     };
     let url = parse("webhook", request.webhook.as_deref())?;
     parse("heartbeat", request.heartbeat.as_deref())?;

@@ -18,17 +18,17 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Never returns.
 pub(super) async fn run(member: &Arc<Member>, manager: &Arc<Manager>) {
-    let (cluster, mut courier) = (manager.cluster(), Courier::default());
+    let (cluster, mut notifier) = (manager.cluster(), Courier::default());
     let (mut observed, mut last) = (Observation::default(), None::<(u64, Instant)>);
     loop {
         // A leader that is cut off keeps its term, but must send neither outdated events nor heartbeats.
         if leader_hint(&cluster.log().status()).is_none() {
-            courier.wait(&cluster.state()).await;
+            notifier.wait(&cluster.state()).await;
             continue;
         }
         let index = cluster.state().applied_index();
         let is_outdated = last.is_none_or(|(observed_index, at)| {
-            let is_idle = observed_index == index && !courier.is_pending();
+            let is_idle = observed_index == index && !notifier.is_pending();
             at.elapsed() >= if is_idle { IDLE_OBSERVATION_INTERVAL } else { OBSERVATION_INTERVAL_MIN }
         });
         if is_outdated {
@@ -44,7 +44,7 @@ pub(super) async fn run(member: &Arc<Member>, manager: &Arc<Manager>) {
         let now = cluster_now(&state);
         for stored in state.alert_receivers() {
             let mut receiver = AlertReceiver::clone(stored);
-            courier.update(&state, &mut receiver, &observed, leader_seed(&state, now));
+            notifier.update(&state, &mut receiver, &observed, leader_seed(&state, now));
             if let Some(change) = receiver.into_change(&state) {
                 let commit = tokio::time::timeout(COMMIT_TIMEOUT, cluster.commit(vec![change], now));
                 is_stored &= matches!(commit.await, Ok(Ok(_)));
@@ -53,20 +53,21 @@ pub(super) async fn run(member: &Arc<Member>, manager: &Arc<Manager>) {
         // A commit may have waited for a quorum in vain.
         let (state, has_quorum) = (cluster.state(), leader_hint(&cluster.log().status()).is_some());
         for receiver in state.alert_receivers().filter(|_| has_quorum) {
-            courier.send_events(&state, receiver);
+            notifier.send_events(&state, receiver);
             if is_stored {
-                courier.send_heartbeat(&state, receiver);
+                notifier.send_heartbeat(&state, receiver);
             }
         }
-        courier.wait(&state).await;
+        notifier.wait(&state).await;
     }
 }
 
 fn observe(member: &Member, manager: &Manager) -> Observation {
     let state = manager.cluster().state();
-    let mut all = problems::all_problems(member, &Caller::root(), Some(&state), true);
+    let mut all_problems = problems::all_problems(member, &Caller::root(), Some(&state), true);
     // Their subject must not depend on which manager leads.
     let messages = status::replication_problems(member, manager);
-    all.extend(messages.iter().map(|message| problems::membership_problem(Subject::Cluster, message, None)));
-    Observation::new(all, cluster_now(&state))
+    all_problems
+        .extend(messages.iter().map(|message| problems::membership_problem(Subject::Cluster, message, None)));
+    Observation::new(all_problems, cluster_now(&state))
 }

@@ -19,7 +19,7 @@ type Outboxes = BTreeMap<u64, AlertOutbox>;
 /// Returns once the manager has stopped, or the cluster has no receivers.
 pub(super) async fn run(member: &Member, manager: &Arc<Manager>) {
     let path = member.host_services().config.state_dir.join("quorum-alerts");
-    let (mut courier, mut stored) = (Courier::default(), load(&path).await);
+    let (mut notifier, mut stored) = (Courier::default(), load(&path).await);
     let (mut seed, mut used_seed, mut conditions) = (0, None, Vec::new());
     while member.manager().is_some_and(|current| Arc::ptr_eq(&current, manager)) {
         let state = manager.cluster().state();
@@ -39,7 +39,7 @@ pub(super) async fn run(member: &Member, manager: &Arc<Manager>) {
                     (it.name.clone(), it.spec.clone(), stored.get(&it.id).cloned().unwrap_or_default());
                 let mut receiver =
                     AlertReceiver { name, id: it.id, spec, outbox, ..AlertReceiver::default() };
-                courier.update(&state, &mut receiver, &observed, unique_seed);
+                notifier.update(&state, &mut receiver, &observed, unique_seed);
                 receiver
             }));
         let in_use = receivers.iter().filter(|it| it.outbox != AlertOutbox::default());
@@ -59,8 +59,8 @@ pub(super) async fn run(member: &Member, manager: &Arc<Manager>) {
         if state.alert_receivers().next().is_none() {
             break;
         }
-        receivers.iter().for_each(|receiver| courier.send_events(&state, receiver));
-        courier.wait(&state).await;
+        receivers.iter().for_each(|receiver| notifier.send_events(&state, receiver));
+        notifier.wait(&state).await;
     }
     member.set_conditions("alerts", Vec::new());
 }

@@ -39,7 +39,7 @@ pub(super) fn detect_format(url: &Url) -> WebhookFormat {
 /// Posts the payload; without one, sends a GET request.
 pub(super) async fn send(url: &SecretString, payload: Option<Payload>) -> Result<(), DeliveryError> {
     let failure = |message| DeliveryError { message, retry_after: Duration::ZERO };
-    let url = parse_url(&url.0).map_err(|why| failure(format!("the URL {why}")))?;
+    let url = parse_url(&url.0).map_err(|reason| failure(format!("the URL {reason}")))?;
     let exchange = async {
         // This reads the trust store from disk.
         let client = tokio::task::spawn_blocking(HttpsClient::new).await??;

@@ -83,7 +83,9 @@ impl RunDriver<'_> {
     /// Returns a function that publishes progress to the clients that watch the run.
     pub(super) fn progress_reporter(&self) -> Arc<dyn Fn(pb::BackupProgress) + Send + Sync> {
         let (sender, volume) = (self.leadership.backup_progress.clone(), self.policy.volume.clone());
-        Arc::new(move |progress| sender.send_modify(|all| drop(all.insert(volume.clone(), progress))))
+        Arc::new(move |progress| {
+            sender.send_modify(|by_volume| drop(by_volume.insert(volume.clone(), progress)))
+        })
     }
 
     /// Returns the volume's name once the run is no longer in the state.
@@ -97,7 +99,7 @@ impl RunDriver<'_> {
         if let Some(result) = result {
             self.record(BackupAction::Finish(BackupResult { run: self.run.id, ..result })).await;
         }
-        self.leadership.backup_progress.send_modify(|all| drop(all.remove(&volume)));
+        self.leadership.backup_progress.send_modify(|by_volume| drop(by_volume.remove(&volume)));
         if may_be_running && let Some(node) = self.run.node {
             volume_run::cancel(&self, node).await;
         }

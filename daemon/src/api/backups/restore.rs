@@ -88,10 +88,10 @@ impl RestoreJob {
             self.restore_group(&group).await?;
         }
         for (volume, waiting) in plan::lost_volumes(&self.source.state) {
-            let (name, what) = (&volume.name, volume.describe());
+            let (name, description) = (&volume.name, volume.describe());
             let event = match waiting.is_empty() {
                 _ if names.contains(name) => continue,
-                true => What::Warning(format!("{what} is lost, and no backup of it was found")),
+                true => What::Warning(format!("{description} is lost, and no backup of it was found")),
                 false => What::Error(format!(
                     "no backup was found, and {waiting} cannot start without it\nhelp: --from names another \
                      destination, and `rswarm volume reset {name}` starts empty"
@@ -110,12 +110,12 @@ impl RestoreJob {
     /// The lost volumes that have backups but no policy. Unknown volumes may have been removed on purpose, so they
     /// only cause a warning.
     async fn find_lost_without_policy(&self) -> Vec<String> {
-        let (state, (others, errors)) = (&self.source.state, self.source.other_volumes().await);
+        let (state, (other_volumes, errors)) = (&self.source.state, self.source.other_volumes().await);
         for error in errors {
             self.send("", What::Warning(format!("more backups may exist: {}", error.message()))).await;
         }
         let (lost, mut found) = (plan::lost_volumes(state), Vec::new());
-        for name in plan::group_missing(state, others).0.concat() {
+        for name in plan::group_missing(state, other_volumes).0.concat() {
             let warning = if lost.iter().any(|(volume, _)| volume.name == name) {
                 found.push(name.clone());
                 format!(
@@ -260,9 +260,9 @@ impl RestoreJob {
         })
     }
 
-    async fn send(&self, volume: &str, what: What) {
+    async fn send(&self, volume: &str, event: What) {
         let _ =
-            self.sink.send(Ok(pb::RestoreVolumeEvent { volume: volume.to_owned(), what: Some(what) })).await;
+            self.sink.send(Ok(pb::RestoreVolumeEvent { volume: volume.to_owned(), what: Some(event) })).await;
     }
 
     /// A slow client only misses an update.

@@ -27,18 +27,18 @@ pub(super) async fn list(
         true => source.volumes().await?.into_iter().collect(),
         false => vec![request.volume],
     };
-    let mut listed = pb::BackupSnapshots::default();
+    let mut response = pb::BackupSnapshots::default();
     for batch in volumes.chunks(CONCURRENCY_MAX) {
         let catalogs = join_all(batch.iter().map(|volume| source.catalog(volume))).await;
         for (volume, catalog) in batch.iter().zip(catalogs) {
             let Catalog { snapshots, errors } = catalog?;
-            listed.snapshots.extend(snapshots.iter().map(|snapshot| to_message(volume, snapshot)));
+            response.snapshots.extend(snapshots.iter().map(|snapshot| to_message(volume, snapshot)));
             let subject = if request.all_volumes { format!("volume {volume}: ") } else { String::new() };
-            listed.errors.extend(errors.into_iter().map(|error| format!("{subject}{error}")));
+            response.errors.extend(errors.into_iter().map(|error| format!("{subject}{error}")));
         }
     }
-    listed.snapshots.sort_by_key(|snapshot| snapshot.time_ms);
-    Ok(listed)
+    response.snapshots.sort_by_key(|snapshot| snapshot.time_ms);
+    Ok(response)
 }
 
 /// Where a request reads snapshots from: what it names, completed by the backup policies.
@@ -53,12 +53,12 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) async fn open(control: &Control, given: Option<pb::BackupSource>) -> Result<Self, Status> {
+    pub(super) async fn open(control: &Control, source: Option<pb::BackupSource>) -> Result<Self, Status> {
         let state = control.read_linearizable().await?;
         has_level(&state, level::VOLUME_OBJECTS).map_err(rejected)?;
         let access = control.backup_access()?;
         let (unrestricted, caller) = (control.cluster()?.unrestricted().state(), control.caller().clone());
-        Ok(Self { state, unrestricted, caller, given: given.unwrap_or_default(), access })
+        Ok(Self { state, unrestricted, caller, given: source.unwrap_or_default(), access })
     }
 
     /// The volumes in the named destination, or else those with a policy.
@@ -75,8 +75,8 @@ impl Source {
         let (mut volumes, mut errors) = (BTreeSet::<String>::new(), Vec::new());
         if self.given.destination.is_empty() {
             let names = known_destinations(&self.state);
-            for listed in join_all(names.iter().map(|name| self.volumes_in(name))).await {
-                errors.extend(listed.map(|found| volumes.extend(found)).err());
+            for result in join_all(names.iter().map(|name| self.volumes_in(name))).await {
+                errors.extend(result.map(|found| volumes.extend(found)).err());
             }
         }
         volumes.retain(|volume| self.state.backup_policy(volume).is_none());
@@ -120,9 +120,12 @@ impl Source {
         let lists = join_all(names.iter().map(|name| self.read(volume, name))).await;
         let mut catalog = Catalog::default();
         for (name, list) in names.iter().zip(lists) {
-            let known = self.state.backup_policy(volume).and_then(|policy| policy.repository(name));
+            let known_repository =
+                self.state.backup_policy(volume).and_then(|policy| policy.repository(name));
             match list {
-                Ok(snapshots) if snapshots.is_empty() && known.is_some_and(|it| it.has_snapshots) => {
+                Ok(snapshots)
+                    if snapshots.is_empty() && known_repository.is_some_and(|it| it.has_snapshots) =>
+                {
                     catalog.errors.push(vanished_error(name));
                 }
                 Ok(snapshots) => catalog.snapshots.extend(snapshots.into_iter().map(|it| (name.clone(), it))),
@@ -133,8 +136,8 @@ impl Source {
         if is_guess && catalog.snapshots.is_empty() {
             let subject = if volume.is_empty() { "the cluster".into() } else { format!("volume {volume}") };
             catalog.errors.insert(0, format!("{subject} has no backup policy"));
-            let why = catalog.errors.join("; ");
-            return Err(Status::not_found(format!("{why}\nhelp: name the destination with --from")));
+            let reason = catalog.errors.join("; ");
+            return Err(Status::not_found(format!("{reason}\nhelp: name the destination with --from")));
         }
         Ok(catalog)
     }
@@ -154,9 +157,10 @@ impl Source {
             caller.is_cluster_admin()
                 || !policy.volume.is_empty() && namespace_of(&policy.volume) == namespace
         };
-        let own = state.backup_policy(volume).filter(is_usable);
-        let mut policies = own.into_iter().chain(state.backup_policies().filter(is_usable));
-        let policy = policies.find(|policy| policy.spec.destinations.iter().any(|it| it == name)).or(own);
+        let volume_policy = state.backup_policy(volume).filter(is_usable);
+        let mut policies = volume_policy.into_iter().chain(state.backup_policies().filter(is_usable));
+        let policy =
+            policies.find(|policy| policy.spec.destinations.iter().any(|it| it == name)).or(volume_policy);
         let secret = match (self.given.credentials.as_str(), policy) {
             ("", Some(policy)) => policy.spec.credentials.as_str(),
             (secret, _) => secret,

@@ -51,8 +51,10 @@ pub(super) async fn verify(
             ))
             .await;
         }
-        let _ =
-            job.sink.send(result.map(|done| pb::VerifyVolumeEvent { what: Some(What::Done(done)) })).await;
+        let _ = job
+            .sink
+            .send(result.map(|summary| pb::VerifyVolumeEvent { what: Some(What::Done(summary)) }))
+            .await;
     });
     Ok(stream_from_channel(events))
 }

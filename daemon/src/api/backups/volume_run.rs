@@ -44,7 +44,7 @@ pub(super) async fn follow(
             Err(error) => error,
         };
         attempts += 1;
-        let why = match error.code() {
+        let reason = match error.code() {
             Code::Unimplemented => "it runs an rswarm version without backups; upgrade it first",
             Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition => error.message(),
             _ if reported_at.elapsed() > UNREACHABLE_MAX || attempts == ATTEMPTS_MAX => error.message(),
@@ -55,7 +55,7 @@ pub(super) async fn follow(
         };
         let host =
             driver.manager.cluster().state().node(node).map_or(node.to_string(), |it| it.hostname.clone());
-        return Err(format!("cannot run the backup on {host}: {why}"));
+        return Err(format!("cannot run the backup on {host}: {reason}"));
     }
 }
 
@@ -123,9 +123,11 @@ async fn attach(
 }
 
 async fn connect_agent(driver: &RunDriver<'_>, node: NodeId) -> Result<BackupAgentClient<Channel>, Status> {
-    let found = driver.manager.cluster().state().node(node).filter(|node| !node.status.is_lost()).cloned();
-    let found = found.ok_or_else(|| Status::unavailable("the node is down"))?;
-    let channel = driver.member.dialer().probed_channel(&node.to_string(), &found.addr, Purpose::Calls).await;
+    let live_node =
+        driver.manager.cluster().state().node(node).filter(|node| !node.status.is_lost()).cloned();
+    let live_node = live_node.ok_or_else(|| Status::unavailable("the node is down"))?;
+    let channel =
+        driver.member.dialer().probed_channel(&node.to_string(), &live_node.addr, Purpose::Calls).await;
     channel.map(BackupAgentClient::new).map_err(|error| Status::unavailable(format!("{error:#}")))
 }
 

@@ -119,17 +119,17 @@ impl Control {
         let request_id = request_id(&request)?;
         let pb::RebalanceRequest { services, author } = request.into_inner();
         let before = self.read_linearizable().await?;
-        let named: Result<Vec<_>, _> = services.iter().map(|name| find_service(&before, name)).collect();
-        let named: Vec<_> = named.map_err(rejected)?.iter().map(|service| service.id).collect();
+        let selected: Result<Vec<_>, _> = services.iter().map(|name| find_service(&before, name)).collect();
+        let selected: Vec<_> = selected.map_err(rejected)?.iter().map(|service| service.id).collect();
         let operation = with_author(author, AdmissionRequest::Rebalance { services });
         let (_, state, commit) = self.commit(request_id, operation).await?;
-        let requested = |service: &&Arc<Service>| named.is_empty() || named.contains(&service.id);
-        let begun = state.services().filter(requested).filter(|service| service.rebalance.is_some());
-        let begun = begun.map(|service| pb::rebalance_response::Begun {
+        let requested = |service: &&Arc<Service>| selected.is_empty() || selected.contains(&service.id);
+        let started = state.services().filter(requested).filter(|service| service.rebalance.is_some());
+        let started = started.map(|service| pb::rebalance_response::Begun {
             name: service.spec.name.clone(),
             service: Some(update_service_response((&state, commit), service, true, Vec::new())),
         });
-        Ok(Response::new(pb::RebalanceResponse { services: begun.collect() }))
+        Ok(Response::new(pb::RebalanceResponse { services: started.collect() }))
     }
 
     pub(super) async fn handle_remove_service(
@@ -175,12 +175,12 @@ impl Control {
         if shared_view::share(&request, self.caller(), state) {
             return view_state.respond(pb::ListServicesResponse::default());
         }
-        let pb::ListServicesRequest { services: named, previous_max, without_tasks } = request.into_inner();
+        let pb::ListServicesRequest { services: names, previous_max, without_tasks } = request.into_inner();
         let previous_max = previous_max.map_or(usize::MAX, |max| max as usize);
-        let services: Vec<Arc<Service>> = if named.is_empty() {
+        let services: Vec<Arc<Service>> = if names.is_empty() {
             state.services().cloned().collect()
         } else {
-            named.iter().map(|name| find_service(state, name)).collect::<Result<_, _>>().map_err(rejected)?
+            names.iter().map(|name| find_service(state, name)).collect::<Result<_, _>>().map_err(rejected)?
         };
         let response = pb::ListServicesResponse {
             statuses: services
@@ -211,12 +211,12 @@ impl Control {
         let services_of: BTreeMap<ServiceId, &String> =
             tasks.iter().map(|task| (task.service, &task.service_name)).collect();
         let nodes_of: BTreeSet<NodeId> = tasks.iter().filter_map(|task| task.node).collect();
-        let held = requested.services.iter().filter_map(|id| {
+        let blocked = requested.services.iter().filter_map(|id| {
             let service = state.service(*id)?;
             Some(format!("{} {}", service.spec.name, convergence::blocked_reason(state, service)?))
         });
         let response = pb::ListTasksResponse {
-            held: held.collect(),
+            held: blocked.collect(),
             service_names: services_of.iter().map(|(id, name)| (id.to_string(), (*name).clone())).collect(),
             node_names: nodes_of
                 .iter()

@@ -35,8 +35,8 @@ use tonic::{Code, Request};
 /// The complete join tokens for workers and managers of a cluster with this root certificate.
 pub(in crate::api) fn root_tokens(ca_pem: &str, tokens: &JoinTokens) -> Result<(String, String)> {
     let root = ca::pem_to_der(ca_pem)?;
-    let whole = |secret: &SecretString| JoinToken::new(&root, &secret.0).to_string();
-    Ok((whole(&tokens.worker), whole(&tokens.manager)))
+    let format_token = |secret: &SecretString| JoinToken::new(&root, &secret.0).to_string();
+    Ok((format_token(&tokens.worker), format_token(&tokens.manager)))
 }
 
 /// Removes the files left by a failed `init` or `join`. Errors are only logged: the caller reports the original
@@ -51,8 +51,8 @@ pub(in crate::api) fn clean_up_membership(state_dir: &Path) {
 pub(super) fn remove_membership_files(state_dir: &Path) -> Result<()> {
     Identity::remove(state_dir)?;
     rswarm_raft::wipe(&manager::raft_dir(state_dir)).context("cannot remove the Raft log")?;
-    for left in ["raft.seat", "agent"] {
-        let path = state_dir.join(left);
+    for name in ["raft.seat", "agent"] {
+        let path = state_dir.join(name);
         let removed =
             if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
         match removed {
@@ -164,8 +164,8 @@ pub async fn request_join(
 /// Waits until this node has a session with the leader.
 pub(in crate::api) async fn session(member: &Member) -> Result<()> {
     let mut contact = member.agent().last_leader_contact();
-    let seen = tokio::time::timeout(READY_TIMEOUT, contact.wait_for(Option::is_some)).await;
-    match seen {
+    let result = tokio::time::timeout(READY_TIMEOUT, contact.wait_for(Option::is_some)).await;
+    match result {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) => bail!("the agent has stopped"),
         Err(_) => match member.agent().rejection_reason() {
@@ -196,24 +196,24 @@ pub(super) async fn wait_until_voter(member: &Member) -> Result<()> {
 pub(super) fn manager_leave_error(manager: &Manager, member: &Member) -> String {
     let state = manager.cluster().state();
     let managers = state.nodes().filter(|node| node.role == Role::Manager).count();
-    let rest = managers.saturating_sub(1);
-    if rest == 0 {
+    let remaining = managers.saturating_sub(1);
+    if remaining == 0 {
         return "this node is the cluster's only manager: leaving destroys the cluster and all its services; \
                 use --force to leave anyway"
             .into();
     }
     format!(
         "this node is one of {managers} managers: demote it first (`rswarm node demote {}`), or leave with \
-         --force, after which {rest} remain and {} of them must be online",
+         --force, after which {remaining} remain and {} of them must be online",
         member.node,
-        rest / 2 + 1
+        remaining / 2 + 1
     )
 }
 
 /// Waits for the leader's address, which a worker may not know yet after an election.
 pub(super) async fn wait_for_leader(member: &Member) -> Result<ManagerAddr> {
     const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-    let found = async {
+    let leader_wait = async {
         loop {
             if let Some(leader) = member.agent().leader() {
                 return leader;
@@ -221,7 +221,7 @@ pub(super) async fn wait_for_leader(member: &Member) -> Result<ManagerAddr> {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(LEADER_TIMEOUT, found).await.context("no leader is known")
+    tokio::time::timeout(LEADER_TIMEOUT, leader_wait).await.context("no leader is known")
 }
 
 /// Notifies the leader that this node is leaving.
@@ -337,19 +337,19 @@ impl Local {
         manager::log_identity::claim_directory(&state_dir, member_id)?;
         failpoint::abort_if_armed("init.claimed");
         let connections = member::create_connections(&identity)?;
-        let me =
+        let local_member =
             rswarm_raft::Member { id: rswarm_raft::RaftId(member_id), addr: advertise.to_string(), node };
         let epoch = ClusterEpoch::FIRST;
-        let patient = host_services.config.uses_wan_timeouts;
+        let uses_wan_timeouts = host_services.config.uses_wan_timeouts;
         let location = manager::LogLocation {
             state_dir: state_dir.clone(),
             member_id,
             cluster,
             epoch,
-            uses_wan_timeouts: patient,
+            uses_wan_timeouts,
             disk_key: identity.disk_key(),
         };
-        let started = Manager::start(location, connections.1.clone(), Some(me)).await;
+        let started = Manager::start(location, connections.1.clone(), Some(local_member)).await;
         let manager = started.inspect_err(|_| clean_up_membership(&state_dir))?;
         let bootstrap = bootstrap_cluster(&manager, changes).await;
         if let Err(error) = bootstrap {
@@ -359,7 +359,7 @@ impl Local {
         }
         failpoint::abort_if_armed("init.founded");
         let (worker_token, manager_token) = root_tokens(&root.cert_pem, &tokens)?;
-        let begun = match identity.save(&state_dir) {
+        let start_result = match identity.save(&state_dir) {
             Ok(()) => {
                 failpoint::abort_if_armed("init.saved");
                 let bootstrap = BootstrapManager { manager, connections };
@@ -370,7 +370,7 @@ impl Local {
                 Err(error)
             }
         };
-        let member = begun.inspect_err(|_| clean_up_membership(&state_dir))?;
+        let member = start_result.inspect_err(|_| clean_up_membership(&state_dir))?;
         let response = pb::InitResponse {
             node_id: member.node.to_string(),
             cluster_id: cluster.to_string(),
@@ -458,14 +458,14 @@ impl Local {
             superseded: None,
             lock: DiskLock::from_leader(&issued.unlock_key),
         };
-        let begun = match identity.save(&state_dir) {
+        let start_result = match identity.save(&state_dir) {
             Ok(()) => {
                 failpoint::abort_if_armed("join.saved");
                 self.daemon.start_member(identity, listener, None).await
             }
             Err(error) => Err(error),
         };
-        let member = begun.inspect_err(|_| clean_up_membership(&state_dir)).with_context(|| {
+        let member = start_result.inspect_err(|_| clean_up_membership(&state_dir)).with_context(|| {
             format!(
                 "this machine joined the cluster as node {}, but the node failed to start; remove it with \
                  `rswarm node rm --force {0}` on a manager, and join again",
@@ -486,7 +486,7 @@ impl Local {
             member
                 .subnet_overlaps()
                 .into_iter()
-                .map(|found| doctor::failed_check(doctor::routes::CHECK_NAME, found)),
+                .map(|finding| doctor::failed_check(doctor::routes::CHECK_NAME, finding)),
         );
         Ok(pb::JoinResponse { node_id, cluster_id, role: role.into(), warnings })
     }
@@ -508,8 +508,8 @@ impl Local {
                 "this node cannot participate in its cluster ({why}), so it cannot notify the managers; use --force to leave anyway"
             ),
             Membership::Active(member) => {
-                let wanted = member.denial().is_none();
-                if wanted {
+                let is_accepted = member.denial().is_none();
+                if is_accepted {
                     if let Some(manager) = member.manager().filter(|_| !force) {
                         // A newly promoted manager might need to catch up first. Without a quorum, use its local
                         // state.

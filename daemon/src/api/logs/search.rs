@@ -149,9 +149,9 @@ impl Search {
                     "cannot follow more than {FOLLOWED_MAX} containers\nhelp: select a service, a stack or a label"
                 )));
             }
-            let known = std::mem::replace(&mut seen, logs.iter().map(|log| log.id).collect());
+            let previously_seen = std::mem::replace(&mut seen, logs.iter().map(|log| log.id).collect());
             let (running, exited): (Vec<_>, Vec<_>) =
-                logs.into_iter().filter(|log| !known.contains(&log.id)).partition(is_running);
+                logs.into_iter().filter(|log| !previously_seen.contains(&log.id)).partition(is_running);
             for log in running {
                 readers.push(Either::Left(self.follow_log(&view, &selection, log, tail)));
             }
@@ -162,12 +162,12 @@ impl Search {
             if !selection.can_grow(&state) {
                 break;
             }
-            let reading = async {
+            let drain_readers = async {
                 while readers.next().await.is_some() {}
                 deadline.as_mut().await;
             };
             tokio::select! {
-                () = reading => break,
+                () = drain_readers => break,
                 changed = watch.changed() => changed.map_err(|_| Status::unavailable("the manager has stopped"))?,
             }
         }
@@ -184,7 +184,7 @@ impl Search {
         tail: Option<u32>,
     ) {
         let (source, mut cursor) = (&log.source, self.cursor(&log, tail));
-        let what = format!("cannot search {} on node {}", log.origin.task_name, source.node_name);
+        let context = format!("cannot search {} on node {}", log.origin.task_name, source.node_name);
         loop {
             let result = match self.dialer.probed_channel(&source.node, &source.addr, Purpose::Calls).await {
                 Ok(channel) => self.read_log(channel, &log, &mut cursor).await,
@@ -192,11 +192,11 @@ impl Search {
             };
             let Err(reason) = result else { return };
             if !cursor.is_retrying() {
-                self.send_note(format!("{what}: {reason}; trying again")).await;
+                self.send_note(format!("{context}: {reason}; trying again")).await;
             }
             if !cursor.wait_for_retry(view, &source.task, |state| !selection.can_grow(state)).await {
                 self.is_incomplete.store(true, Ordering::Relaxed);
-                return self.send_note(format!("{what}: the node has not returned")).await;
+                return self.send_note(format!("{context}: the node has not returned")).await;
             }
         }
     }

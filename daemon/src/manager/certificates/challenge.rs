@@ -30,14 +30,18 @@ pub(super) fn retry_policy() -> RetryPolicy {
 }
 
 /// Completes a challenge for the host, unless the CA already has a valid authorization.
-pub(super) async fn solve_challenge(orders: &OrderManager, host: &str, order: &mut Order) -> Result<()> {
-    let method = certificates::challenge_method(&orders.cluster.state(), host);
+pub(super) async fn solve_challenge(
+    order_manager: &OrderManager,
+    host: &str,
+    order: &mut Order,
+) -> Result<()> {
+    let method = certificates::challenge_method(&order_manager.cluster.state(), host);
     match method.context("no service or secret with the rswarm.dns label covers this domain")? {
         ChallengeMethod::Dns(writer) => {
-            solve_dns01(&ChallengeRecords::new(orders, host, writer).await, order).await
+            solve_dns01(&ChallengeRecords::new(order_manager, host, writer).await, order).await
         }
-        ChallengeMethod::Http => solve_via_gateways(orders, host, order, false).await,
-        ChallengeMethod::Tls => solve_via_gateways(orders, host, order, true).await,
+        ChallengeMethod::Http => solve_via_gateways(order_manager, host, order, false).await,
+        ChallengeMethod::Tls => solve_via_gateways(order_manager, host, order, true).await,
     }
 }
 
@@ -55,24 +59,25 @@ async fn solve_dns01(records: &ChallengeRecords<'_>, order: &mut Order) -> Resul
         }
     }
     let status = order.state().status;
-    let proven = match status {
+    let validation = match status {
         OrderStatus::Pending => {
             let checked = async {
                 records.write(&texts).await?;
                 check(order, &ChallengeType::Dns01).await
             };
-            let late = |_| Err(anyhow!("the DNS-01 challenge timed out after {} s", DNS01_TIMEOUT.as_secs()));
-            timeout(DNS01_TIMEOUT, checked).await.unwrap_or_else(late)
+            let on_timeout =
+                |_| Err(anyhow!("the DNS-01 challenge timed out after {} s", DNS01_TIMEOUT.as_secs()));
+            timeout(DNS01_TIMEOUT, checked).await.unwrap_or_else(on_timeout)
         }
         _ => ensure_not_invalid(order).await,
     };
     records.remove(&texts).await;
-    proven
+    validation
 }
 
 /// Completes a TLS-ALPN-01 or HTTP-01 challenge, which the gateways serve.
 async fn solve_via_gateways(
-    orders: &OrderManager,
+    order_manager: &OrderManager,
     host: &str,
     order: &mut Order,
     by_tls: bool,
@@ -104,8 +109,8 @@ async fn solve_via_gateways(
     if challenge_responses.is_empty() {
         return Ok(());
     }
-    let index = orders.record(host, |existing, _| existing.accept(&url, challenge_responses)).await?;
-    orders.await_gateways(index).await;
+    let index = order_manager.record(host, |existing, _| existing.accept(&url, challenge_responses)).await?;
+    order_manager.await_gateways(index).await;
     check(order, &kind).await
 }
 

@@ -104,13 +104,16 @@ impl OrderManager {
             }
             for host in due.hosts_to_order {
                 // A domain and its wildcard share a DNS record name, and some providers store only one value per name.
-                let twin = host.strip_prefix("*.").map_or_else(|| format!("*.{host}"), str::to_owned);
-                if busy.len() < CONCURRENT_ORDERS_MAX && !busy.contains(&twin) && busy.insert(host.clone()) {
+                let counterpart = host.strip_prefix("*.").map_or_else(|| format!("*.{host}"), str::to_owned);
+                if busy.len() < CONCURRENT_ORDERS_MAX
+                    && !busy.contains(&counterpart)
+                    && busy.insert(host.clone())
+                {
                     running.push(self.run_order(host));
                 }
             }
             let now = clock::cluster_time_after(state.cluster_time());
-            let nap = due.next.map_or(SLEEP_MAX, |next| next.since(now)).clamp(POLL_INTERVAL, SLEEP_MAX);
+            let delay = due.next.map_or(SLEEP_MAX, |next| next.since(now)).clamp(POLL_INTERVAL, SLEEP_MAX);
             let changed = async {
                 sleep(POLL_INTERVAL).await;
                 wait_for_change(&self.cluster, state).await;
@@ -120,7 +123,7 @@ impl OrderManager {
                     busy.remove(&host);
                 }
                 () = changed => {}
-                () = sleep(nap) => {}
+                () = sleep(delay) => {}
             }
         }
     }
@@ -132,7 +135,7 @@ impl OrderManager {
         let ordered = match issuer {
             Issuer::Internal => self.issue(&host).await.map_err(|error| failure::order_error(&error, None)),
             Issuer::Acme(acme) => {
-                let late = |_| {
+                let on_timeout = |_| {
                     Err(Some(OrderError {
                         message: "timed out waiting for the CA".into(),
                         ..OrderError::default()
@@ -140,7 +143,7 @@ impl OrderManager {
                 };
                 timeout(ORDER_TIMEOUT, order::obtain_certificate(self, acme, &host))
                     .await
-                    .unwrap_or_else(late)
+                    .unwrap_or_else(on_timeout)
             }
         };
         match ordered {
@@ -317,14 +320,14 @@ pub fn covered_names(state: &State) -> BTreeSet<String> {
 impl CertificateCoverage {
     /// See [`covered_names`].
     fn names(&mut self, state: &State, now: Timestamp) -> BTreeSet<String> {
-        let all: BTreeMap<PayloadId, &Arc<Content>> = state
+        let by_payload: BTreeMap<PayloadId, &Arc<Content>> = state
             .contents()
             .filter(|content| content.is_certificate())
             .map(|content| (content.current_version().1.payload, content))
             .collect();
-        self.0.retain(|payload, _| all.contains_key(payload));
+        self.0.retain(|payload, _| by_payload.contains_key(payload));
         let mut covered = BTreeSet::new();
-        for (payload, content) in all {
+        for (payload, content) in by_payload {
             let read = || {
                 let pem = payload_text(state, payload)?;
                 Some((rswarm_gateway::certificate_names(&pem).ok()?, ca::validity(&pem).ok()?))
@@ -353,5 +356,5 @@ fn payload_text(state: &State, id: PayloadId) -> Option<String> {
 /// The secret with this label.
 fn secret_with_label<'a>(state: &'a State, label: &str, value: &str) -> Option<&'a Arc<Content>> {
     let mut secrets = state.contents().filter(|content| content.kind == ContentKind::Secret);
-    secrets.find(|content| content.labels.get(label).is_some_and(|of| of == value))
+    secrets.find(|content| content.labels.get(label).is_some_and(|actual| actual == value))
 }

@@ -16,19 +16,19 @@ use rustls::pki_types::pem::PemObject as _;
 /// Obtains a certificate for a host, or resumes an order started by a previous leader. Errors are classified by
 /// [`failure::order_error`].
 pub async fn obtain_certificate(
-    orders: &OrderManager,
+    order_manager: &OrderManager,
     acme: &Acme,
     host: &str,
 ) -> Result<(), Option<OrderError>> {
     let https = HttpsClient::new().map_err(|error| failure::order_error(&error, None))?;
     let obtained = async {
-        let account = orders.get_or_register_account(acme, &https, None).await?;
-        match attempt_order(orders, acme, &account, host, &https).await {
+        let account = order_manager.get_or_register_account(acme, &https, None).await?;
+        match attempt_order(order_manager, acme, &account, host, &https).await {
             Err(error) if failure::has_lost_account(&error) => {
                 tracing::warn!("the CA no longer knows the ACME account; registering another");
-                let account = orders.get_or_register_account(acme, &https, Some(account.id())).await?;
-                orders.record(host, |existing, _| HostCertificate { order: None, ..existing }).await?;
-                attempt_order(orders, acme, &account, host, &https).await
+                let account = order_manager.get_or_register_account(acme, &https, Some(account.id())).await?;
+                order_manager.record(host, |existing, _| HostCertificate { order: None, ..existing }).await?;
+                attempt_order(order_manager, acme, &account, host, &https).await
             }
             other => other,
         }
@@ -37,13 +37,13 @@ pub async fn obtain_certificate(
 }
 
 async fn attempt_order(
-    orders: &OrderManager,
+    order_manager: &OrderManager,
     acme: &Acme,
     account: &Account,
     host: &str,
     https: &HttpsClient,
 ) -> Result<()> {
-    let existing = orders.cluster.state().certificate(host).cloned();
+    let existing = order_manager.cluster.state().certificate(host).cloned();
     let begun = existing.and_then(|existing| existing.order.clone());
     let begun =
         begun.filter(|order| !order.url.is_empty() && ["", &acme.server].contains(&order.issuer.as_str()));
@@ -51,22 +51,22 @@ async fn attempt_order(
         Some(begun) => (account.order(begun.url).await.context("cannot continue the order")?, begun.key),
         None => {
             let key = KeyPair::generate().context("cannot generate a private key")?.serialize_pem();
-            let key = orders.add(key.into_bytes()).await?;
+            let key = order_manager.add(key.into_bytes()).await?;
             let begin = |existing: HostCertificate, now| {
                 let mut begun = existing.begin(key, now);
                 begun.order.iter_mut().for_each(|order| order.issuer.clone_from(&acme.server));
                 begun
             };
-            orders.record(host, begin).await?;
-            let order = create_order(orders, account, host, https).await?;
+            order_manager.record(host, begin).await?;
+            let order = create_order(order_manager, account, host, https).await?;
             // From now on, another leader resumes this order instead of creating a second one.
             let url = order.url().to_owned();
-            orders.record(host, |existing, _| existing.accept(&url, Vec::new())).await?;
+            order_manager.record(host, |existing, _| existing.accept(&url, Vec::new())).await?;
             (order, key)
         }
     };
-    solve_challenge(orders, host, &mut order).await?;
-    let key_pem = orders.payload_text(key).context("the order's private key is missing")?;
+    solve_challenge(order_manager, host, &mut order).await?;
+    let key_pem = order_manager.payload_text(key).context("the order's private key is missing")?;
     if order.state().status == OrderStatus::Ready {
         order
             .finalize_csr(&request(host, &key_pem)?)
@@ -81,20 +81,21 @@ async fn attempt_order(
         certificates::renewal_time(host, &valid, window.as_ref()),
         format!("{}\n{key_pem}", chain.trim_end()),
     );
-    orders.store_certificate(host, pem, valid.end, renew_at, acme.server.clone()).await
+    order_manager.store_certificate(host, pem, valid.end, renew_at, acme.server.clone()).await
 }
 
 /// Creates an order. CAs that support ARI (RFC 9773) are told which certificate it replaces, and exempt such an order
 /// from rate limits.
 async fn create_order(
-    orders: &OrderManager,
+    order_manager: &OrderManager,
     account: &Account,
     host: &str,
     https: &HttpsClient,
 ) -> Result<Order> {
     let names = [Identifier::Dns(host.to_owned())];
-    let replaced =
-        orders.current_certificate(host).and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok());
+    let replaced = order_manager
+        .current_certificate(host)
+        .and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok());
     let replaced = replaced.as_ref().and_then(|replaced| CertificateIdentifier::try_from(replaced).ok());
     if let Some(replaced) = replaced {
         match account.new_order(&NewOrder::new(&names).replaces(replaced)).await {

@@ -62,7 +62,7 @@ impl Session {
         let mut session_state = SessionState::default();
         // The generation that the node has yet to confirm, and how long to wait for that.
         let mut in_flight: Option<(u64, Instant)> = None;
-        let mut taken = self.applied_generation.subscribe();
+        let mut applied = self.applied_generation.subscribe();
         loop {
             let list = manager_list.borrow_and_update().clone();
             // No state is held across a wait: thousands of sessions would each keep another version in memory.
@@ -93,7 +93,7 @@ impl Session {
                 }
                 let missed = self.missed_delta.swap(false, Ordering::Relaxed);
                 in_flight = in_flight.filter(|(generation, until)| {
-                    !missed && *taken.borrow() < *generation && Instant::now() < *until
+                    !missed && *applied.borrow() < *generation && Instant::now() < *until
                 });
                 // An urgent change does not wait for the node to acknowledge the previous one.
                 let is_urgent = wake.take_urgent();
@@ -112,10 +112,10 @@ impl Session {
                     let (latest, deltas) = tables.deltas_since(session_state.table_version);
                     let missed = self.missed_delta.swap(false, Ordering::Relaxed) || missed;
                     let deltas = deltas.filter(|_| !missed);
-                    let done = self
+                    let result = self
                         .send_updates(&mut session_state, latest, deltas, permit, (wake, is_urgent))
                         .await;
-                    let Ok(sent) = done else { return };
+                    let Ok(sent) = result else { return };
                     in_flight = sent.map(|generation| (generation, Instant::now() + DELTA_ACK_TIMEOUT));
                 }
             }
@@ -127,7 +127,7 @@ impl Session {
             let may_continue = async {
                 match in_flight.filter(|_| is_behind) {
                     Some((generation, until)) => {
-                        let confirmed = taken.wait_for(|taken| *taken >= generation);
+                        let confirmed = applied.wait_for(|applied| *applied >= generation);
                         // Both the confirmation and the timeout allow the next message.
                         let _ = tokio::time::timeout_at(until.into(), confirmed).await;
                     }
@@ -136,13 +136,13 @@ impl Session {
             };
             // Deferred task stops also wait for acknowledgments, but from all nodes, and without delaying other
             // messages.
-            let ending = session_state.next_deferred_stop();
+            let deferred_stop = session_state.next_deferred_stop();
             let may_end = async {
                 let is_responsive = |node| {
                     let state = self.manager.cluster().state();
                     state.node(node).is_some_and(|node| node.status == NodeStatus::Ready)
                 };
-                match ending {
+                match deferred_stop {
                     Some((index, since)) => {
                         self.leadership.session_progress.wait_until_settled(index, since, is_responsive).await
                     }
@@ -202,14 +202,14 @@ impl Session {
         latest: LatestState,
         deltas: Option<Vec<Arc<TableDelta>>>,
         permit: Option<SemaphorePermit<'_>>,
-        hurry: (&SessionWaker, bool),
+        urgency: (&SessionWaker, bool),
     ) -> Result<Option<u64>, ()> {
         let (state, index) = (&latest.state, latest.state.applied_index());
         let is_touched = !session_state.has_assignment()
-            || deltas
-                .as_ref()
-                .is_none_or(|all| all.iter().any(|table_version| table_version.affects_node(self.node)));
-        let (message, ends) =
+            || deltas.as_ref().is_none_or(|versions| {
+                versions.iter().any(|table_version| table_version.affects_node(self.node))
+            });
+        let (message, has_stops) =
             if is_touched { session_state.assignment_update(state, self.node) } else { (None, false) };
         let table = match self.follows_updates {
             true => {
@@ -225,13 +225,14 @@ impl Session {
         let payloads = message
             .as_ref()
             .map_or_else(Vec::new, |message| payloads::required_payloads(message, state, self.node));
-        let permit = permit.filter(|_| !ends && payloads.is_empty() && !table.as_ref().is_some_and(is_large));
+        let permit =
+            permit.filter(|_| !has_stops && payloads.is_empty() && !table.as_ref().is_some_and(is_large));
 
         let sent = table.as_ref().map(|_| index);
         session_state.table_version = latest.sequence;
         drop(latest);
-        self.send_table(table, index, hurry).await?;
-        if ends {
+        self.send_table(table, index, urgency).await?;
+        if has_stops {
             // A task is told to stop once no node routes new connections to it. A new leader does not know yet
             // which nodes are alive, so it only uses the short timeout.
             self.leadership
@@ -254,10 +255,10 @@ impl Session {
     /// Records the node's progress in a root CA rotation.
     pub(super) async fn record_certificates(&self) {
         const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-        let mut papers = self.certificate_report.subscribe();
-        while papers.changed().await.is_ok() {
+        let mut report_rx = self.certificate_report.subscribe();
+        while report_rx.changed().await.is_ok() {
             loop {
-                let reported = papers.borrow_and_update().clone();
+                let reported = report_rx.borrow_and_update().clone();
                 let (cluster, state) = (self.manager.cluster(), self.manager.cluster().state());
                 let Some(note) = root_ca::record_certificate_report(
                     &state,
@@ -308,16 +309,17 @@ impl Session {
         }
         self.leadership.session_progress.record_checked(self.node, self.epoch, index, is_change);
         if let Some(permit) = permit {
-            let mut taken = self.applied_generation.subscribe();
-            let _ = tokio::time::timeout(LARGE_ACK_TIMEOUT, taken.wait_for(|taken| *taken >= index)).await;
+            let mut applied = self.applied_generation.subscribe();
+            let _ =
+                tokio::time::timeout(LARGE_ACK_TIMEOUT, applied.wait_for(|applied| *applied >= index)).await;
             drop(permit);
         }
         Ok(())
     }
 
     /// Sends the payloads that the next assignment needs, always leaving room in the queue for heartbeat replies.
-    pub(super) async fn send_payloads(&self, all: &[Arc<Payload>]) -> Result<(), ()> {
-        for payload in all {
+    pub(super) async fn send_payloads(&self, payloads: &[Arc<Payload>]) -> Result<(), ()> {
+        for payload in payloads {
             for index in 0..payloads::count(payload) {
                 let chunk = payloads::encode_chunk(payload, index);
                 let is_large = payloads::is_large(&chunk);
@@ -330,8 +332,8 @@ impl Session {
         Ok(())
     }
 
-    pub(super) async fn send(&self, what: Down) -> Result<(), ()> {
-        self.sender.send(Ok(Box::new(what))).await.map_err(|_| ())
+    pub(super) async fn send(&self, message: Down) -> Result<(), ()> {
+        self.sender.send(Ok(Box::new(message))).await.map_err(|_| ())
     }
 
     /// If the node is a manager, records its clock and returns the time that schedules follow.
@@ -349,7 +351,7 @@ impl Session {
     ) -> &'static str {
         use pb::from_node::What as Up;
         // The sequence numbers and times of received heartbeats.
-        let mut beats: VecDeque<(u64, Instant)> = VecDeque::new();
+        let mut heartbeats: VecDeque<(u64, Instant)> = VecDeque::new();
         while let Some(message) = incoming.next().await {
             let Ok(message) = message else { return "connection lost" };
             let received_at = Instant::now();
@@ -367,20 +369,22 @@ impl Session {
                     return text;
                 }
                 Some(Up::Heartbeat(heartbeat)) => {
-                    beats.push_back((heartbeat.sequence, received_at));
-                    let led = self.leadership.leader_lease.confirmed_at();
-                    let known =
-                        |(_, heartbeat_at): &&(u64, Instant)| led.is_some_and(|led| *heartbeat_at <= led);
-                    let confirmed = beats.iter().take_while(known).last().map_or(0, |(number, _)| *number);
-                    beats.retain(|(number, _)| *number >= confirmed);
-                    if beats.len() > UNCONFIRMED_HEARTBEATS_MAX {
-                        beats.pop_front();
+                    heartbeats.push_back((heartbeat.sequence, received_at));
+                    let confirmed_at = self.leadership.leader_lease.confirmed_at();
+                    let is_confirmed = |(_, heartbeat_at): &&(u64, Instant)| {
+                        confirmed_at.is_some_and(|confirmed_at| *heartbeat_at <= confirmed_at)
+                    };
+                    let confirmed =
+                        heartbeats.iter().take_while(is_confirmed).last().map_or(0, |(number, _)| *number);
+                    heartbeats.retain(|(number, _)| *number >= confirmed);
+                    if heartbeats.len() > UNCONFIRMED_HEARTBEATS_MAX {
+                        heartbeats.pop_front();
                     }
-                    let pause = self.leadership.heartbeats.interval();
+                    let interval = self.leadership.heartbeats.interval();
                     let reply = pb::HeartbeatReply {
                         sequence: heartbeat.sequence,
                         confirmed,
-                        pause_ms: pause.as_millis() as u32,
+                        pause_ms: interval.as_millis() as u32,
                         now_ms: now.0,
                         wall_ms: self.exchange_clocks(heartbeat.wall_ms).map_or(0, |time| time.0),
                     };

@@ -21,7 +21,7 @@ impl Manager {
     /// # Errors
     /// `Unavailable` if this manager is not the leader, or too few managers have reported their clocks.
     pub async fn wall_time(&self) -> Result<WallTime, Status> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
             let reason = match self.leadership().map(|term| term.heartbeats.wall_time(self.cluster())) {
                 Some(Some(time)) => return Ok(time),
@@ -30,7 +30,7 @@ impl Manager {
                 }
                 None => "this manager is not the leader; try again",
             };
-            if began.elapsed() > TIMEOUT {
+            if started_at.elapsed() > TIMEOUT {
                 return Err(Status::unavailable(reason));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -62,11 +62,11 @@ impl HeartbeatMonitor {
         now: Timestamp,
     ) -> MutexGuard<'_, Heartbeats> {
         let status = cluster.log().status();
-        let node = status.member(status.id).and_then(|me| me.node.parse().ok()).unwrap_or(NodeId(0));
-        let own =
+        let node = status.member(status.id).and_then(|member| member.node.parse().ok()).unwrap_or(NodeId(0));
+        let local_clock =
             LeaderClock { node, wall: WallTime(clock::now().0), remembered: clock::remembered_wall_time() };
         let mut heartbeats = self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner);
-        heartbeats.record_leader_clock(own, now);
+        heartbeats.record_leader_clock(local_clock, now);
         heartbeats
     }
 }

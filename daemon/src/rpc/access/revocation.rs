@@ -101,7 +101,7 @@ impl OpenCalls {
             let Some(open) = self.prune() else { return };
             failed = open
                 .into_iter()
-                .filter_map(|it| self.check(&it.caller, it.action).err().map(|why| (it, why)))
+                .filter_map(|it| self.check(&it.caller, it.action).err().map(|reason| (it, reason)))
                 .collect();
         }
     }

@@ -25,15 +25,15 @@ pub(super) async fn forward_to_managers(
     finder: &dyn FindLeader,
     call: &RetryableRequest,
 ) -> http::Response<Body> {
-    let mut why = "no manager is known".to_owned();
+    let mut reason = "no manager is known".to_owned();
     for manager in finder.managers() {
         match send_request(manager, call.to_request(false)).await {
             Ok(response) => return response,
-            Err(error) => why = root_cause(&error),
+            Err(error) => reason = root_cause(&error),
         }
         if call.was_sent() {
             break;
         }
     }
-    Status::unavailable(format!("this node cannot reach any manager: {why}")).into_http()
+    Status::unavailable(format!("this node cannot reach any manager: {reason}")).into_http()
 }

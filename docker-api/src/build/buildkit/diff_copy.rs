@@ -95,14 +95,14 @@ impl Transfer {
     /// Requests as many of these files as the window allows, and returns the others.
     pub(super) async fn request<'a>(&mut self, mut paths: &'a [Bytes]) -> Result<&'a [Bytes], Failure> {
         // The first file is streamed, so its size does not count.
-        let mut ahead: u64 =
+        let mut prefetch_bytes: u64 =
             self.window.iter().skip(1).map(|file| file.missing_bytes + file.buffer.len() as u64).sum();
         while let [path, rest @ ..] = paths {
             let file = self.files.get_mut(path).ok_or_else(|| changed(path))?;
             if !self.window.is_empty() {
-                ahead = ahead.saturating_add(file.stat.size);
+                prefetch_bytes = prefetch_bytes.saturating_add(file.stat.size);
             }
-            if ahead > WINDOW_BYTES || self.window.len() == WINDOW_FILES {
+            if prefetch_bytes > WINDOW_BYTES || self.window.len() == WINDOW_FILES {
                 break;
             }
             let (id, missing_bytes) = (file.id.take().ok_or_else(|| changed(path))?, file.stat.size);
@@ -173,9 +173,9 @@ impl Stat {
 
     /// Go has its own bits for setuid, setgid and sticky.
     pub(super) fn permissions(&self) -> u32 {
-        let special =
+        let special_bits =
             [(23, 0o4000), (22, 0o2000), (20, 0o1000)].map(|(bit, unix)| (self.mode >> bit & 1) * unix);
-        self.mode & 0o777 | special.iter().sum::<u32>()
+        self.mode & 0o777 | special_bits.iter().sum::<u32>()
     }
 }
 

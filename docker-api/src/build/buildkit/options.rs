@@ -132,8 +132,8 @@ impl Options {
         } else {
             // The rest of a URL may contain a password.
             let scheme = source.split(':').next().unwrap_or_default();
-            let what = format!("a `{scheme}:` source for the build context `{name}` of a Docker client");
-            return Err(unsupported(&what, "use a directory or docker-image://NAME"));
+            let feature = format!("a `{scheme}:` source for the build context `{name}` of a Docker client");
+            return Err(unsupported(&feature, "use a directory or docker-image://NAME"));
         }
         Ok(())
     }

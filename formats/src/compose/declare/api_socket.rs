@@ -23,10 +23,10 @@ pub(super) fn mount(from: &Cursor<'_>, into: &mut Draft) {
 
 /// Translates `x-api: ROLE` into the label that grants the service this role.
 pub(super) fn parse_api_role(from: &Cursor<'_>, into: &mut Draft) {
-    let Some(given) = from.get("x-api") else { return };
-    let Some(role) = given.parse_one_of(&ApiSocket::ALL.map(|role| (role.name(), role))) else { return };
+    let Some(value) = from.get("x-api") else { return };
+    let Some(role) = value.parse_one_of(&ApiSocket::ALL.map(|role| (role.name(), role))) else { return };
     let label = into.labels.insert(API_LABEL.to_owned(), role.name().to_owned());
     if label.is_some_and(|label| label != role.name()) {
-        given.reject(format!("conflicts with the role in the label `{API_LABEL}`; remove one of them"));
+        value.reject(format!("conflicts with the role in the label `{API_LABEL}`; remove one of them"));
     }
 }

@@ -78,12 +78,12 @@ fn parse_network_mode(from: &Cursor<'_>, into: &mut Draft) {
 }
 
 fn networks(from: &Cursor<'_>, into: &mut Draft) {
-    let all = if from.is_map() {
+    let entries = if from.is_map() {
         from.entries()
     } else {
         from.items().into_iter().filter_map(|item| Some((item.text()?, item))).collect()
     };
-    for (key, value) in all {
+    for (key, value) in entries {
         let mut attachment = Attachment::default();
         if value.is_map() {
             parse_object(&value, &[NETWORK_KEYS], &mut attachment);
@@ -132,7 +132,7 @@ pub(super) fn finalize_networks(from: &Cursor<'_>, into: &mut Draft) {
 
 /// `x-endpoints: web=80:8080`, or a list of these.
 pub(super) fn parse_named_endpoints(from: &Cursor<'_>, into: &mut Draft) {
-    let items = from.get("x-endpoints").map(|given| given.one_or_many()).unwrap_or_default();
+    let items = from.get("x-endpoints").map(|value| value.one_or_many()).unwrap_or_default();
     into.endpoint.named = items.iter().filter_map(|item| item.parse_with(str::parse)).collect();
     if let Some(misplaced) = from.get("deploy").and_then(|deploy| deploy.get("x-endpoints")) {
         misplaced.warn("it has no effect under `deploy`; move it up, beside `image`");
@@ -144,9 +144,9 @@ pub(super) fn parse_attachments(from: &Cursor<'_>, draft: &Draft, key: &str) -> 
     if draft.is_on_host {
         return vec![Joined { network: HOST_NETWORK.to_owned(), aliases: BTreeSet::new(), address: None }];
     }
-    let join = |(network, own): (&String, &Attachment)| {
+    let join = |(network, attachment): (&String, &Attachment)| {
         let network = draft.objects.networks.get(network)?.name.clone();
-        let mut aliases: BTreeSet<String> = own.aliases.union(&draft.aliases).cloned().collect();
+        let mut aliases: BTreeSet<String> = attachment.aliases.union(&draft.aliases).cloned().collect();
         // A key such as `_base` is not a valid hostname.
         aliases.extend(
             key.split('.').all(|label| check_label("service", label).is_ok()).then(|| key.to_owned()),
@@ -155,7 +155,7 @@ pub(super) fn parse_attachments(from: &Cursor<'_>, draft: &Draft, key: &str) -> 
         if aliases.len() > ALIASES_MAX {
             from.reject(format!("a service can have at most {ALIASES_MAX} aliases on a network"));
         }
-        Some(Joined { network, aliases, address: own.address })
+        Some(Joined { network, aliases, address: attachment.address })
     };
     draft.networks.iter().filter_map(join).collect()
 }

@@ -49,8 +49,8 @@ pub(super) fn parse_policy(service: &Cursor<'_>, draft: &Draft) -> Option<Autosc
         && from.get("cpu").is_some_and(|it| it.text().map(parse_cpu_target) == Some(Ok(0)))
     {
         from.reject("`cpu: 0` leaves no target; set `rps`");
-    } else if let Err(why) = check_policy(&policy) {
-        from.reject(why);
+    } else if let Err(reason) = check_policy(&policy) {
+        from.reject(reason);
     }
     for at in
         ["idle_timeout", "wake_timeout"].iter().filter_map(|key| from.get(key)).filter(|_| policy.min > 0)

@@ -42,7 +42,8 @@ const KEEP_KEYS: &[Key<Retention>] = &[
 
 /// Adds the policies of a project whose services have been read.
 pub(super) fn add_policies(top: &Cursor<'_>, objects: &Objects, declared: &mut Declared) {
-    let volumes = top.get("volumes").filter(Cursor::is_map).map(|all| all.entries()).unwrap_or_default();
+    let volumes =
+        top.get("volumes").filter(Cursor::is_map).map(|section| section.entries()).unwrap_or_default();
     for (key, at) in volumes {
         let Some((from, volume)) = at.get_even_if_null("x-backup").zip(objects.volumes.get(key)) else {
             continue;
@@ -123,8 +124,8 @@ fn parse_time_limit(from: &Cursor<'_>) -> Duration {
 }
 
 fn parse_consistency(from: &Cursor<'_>, into: &mut BackupSpec) {
-    let all = [Consistency::Freeze, Consistency::Stop, Consistency::Hook];
-    into.consistency = from.parse_one_of(&all.map(|it| (it.word(), it))).unwrap_or_default();
+    let variants = [Consistency::Freeze, Consistency::Stop, Consistency::Hook];
+    into.consistency = from.parse_one_of(&variants.map(|it| (it.word(), it))).unwrap_or_default();
 }
 
 fn parse_destinations(from: &Cursor<'_>, into: &mut BackupSpec) {

@@ -172,20 +172,20 @@ fn parse_ssh(from: &Cursor<'_>, into: &mut BuildSpec) {
 
 /// The service's `platform` selects one of the section's `platforms`.
 fn parse_platform(service: &Cursor<'_>, build: &Cursor<'_>) -> String {
-    let own = service.get("platform").and_then(|it| it.text()).filter(|text| text.contains('/'));
+    let service_platform = service.get("platform").and_then(|it| it.text()).filter(|text| text.contains('/'));
     if let Some(from) = build.get("platforms") {
-        match (from.strings().as_slice(), own) {
+        match (from.strings().as_slice(), service_platform) {
             ([], _) => {}
             ([only], None) => return only.clone(),
             (_, None) => from.reject(
                 "multi-platform images are not supported; list one platform, or choose one with the service's `platform`",
             ),
-            (listed, Some(own)) if !listed.iter().any(|it| it == own) => {
-                from.reject(format!("must include the service's platform, `{}`", sanitize_for_display(own)));
+            (listed, Some(service_platform)) if !listed.iter().any(|it| it == service_platform) => {
+                from.reject(format!("must include the service's platform, `{}`", sanitize_for_display(service_platform)));
             }
             ([_], Some(_)) => {}
             (_, Some(_)) => from.warn("only the service's `platform` is built"),
         }
     }
-    own.unwrap_or_default().to_owned()
+    service_platform.unwrap_or_default().to_owned()
 }

@@ -26,7 +26,7 @@ pub(super) fn build_only<'a>(scope: &'a ParseContext<'a>) -> BTreeSet<&'a str> {
         mounted.extend(secret_keys(service.node));
         built.extend(service.node.get("build").into_iter().flat_map(secret_keys));
     }
-    let volumes = scope.root().node.get("volumes").into_iter().flat_map(|all| all.entries());
+    let volumes = scope.root().node.get("volumes").into_iter().flat_map(|section| section.entries());
     mounted.extend(volumes.filter_map(|(_, volume)| volume.get("x-backup")?.get("credentials")?.text()));
     &built - &mounted
 }
@@ -49,9 +49,10 @@ fn parse_item(from: &Cursor<'_>) -> Option<(String, Secret)> {
         }
     }
     let key = from.get("source").as_ref().unwrap_or(from).text()?;
-    let all = from.scope.root().get("secrets");
-    let Some(secret) = all.as_ref().and_then(|all| all.get(key)) else {
-        let known = all.iter().flat_map(|all| all.node.entries()).map(|(known, _)| known.name.as_str());
+    let section = from.scope.root().get("secrets");
+    let Some(secret) = section.as_ref().and_then(|section| section.get(key)) else {
+        let known =
+            section.iter().flat_map(|section| section.node.entries()).map(|(known, _)| known.name.as_str());
         let (hint, key) = (typo_hint(key, known.filter(|known| *known != key)), sanitize_for_display(key));
         from.reject(format!("the file does not declare `{key}`; add it under `secrets:`{hint}"));
         return None;

@@ -83,7 +83,7 @@ pub(super) fn parse_extra_hosts(from: &Cursor<'_>) -> Vec<(String, IpAddr)> {
     }
     lines
         .iter()
-        .filter_map(|(line, at)| short::parse_extra_host(line).map_err(|why| at.reject(why)).ok())
+        .filter_map(|(line, at)| short::parse_extra_host(line).map_err(|reason| at.reject(reason)).ok())
         .collect()
 }
 
@@ -107,9 +107,12 @@ fn parse_logging(from: &Cursor<'_>, into: &mut Draft) {
             sanitize_for_display(&driver)
         ));
     }
-    let known = log_options(log.name.as_deref().unwrap_or("local"));
-    let unknown: Vec<String> =
-        log.options.extract_if(.., |name, _| !known.contains(&name.as_str())).map(|it| it.0).collect();
+    let supported_options = log_options(log.name.as_deref().unwrap_or("local"));
+    let unknown: Vec<String> = log
+        .options
+        .extract_if(.., |name, _| !supported_options.contains(&name.as_str()))
+        .map(|it| it.0)
+        .collect();
     if !unknown.is_empty() {
         from.warn(format!(
             "these options of the log driver have no effect: {}",

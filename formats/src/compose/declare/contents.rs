@@ -78,7 +78,7 @@ pub(super) fn parse_content(from: &Cursor<'_>, kind: ContentKind, name: &str) ->
     let Source { labels, template, bytes, .. } = source;
     let draft =
         ContentDraft { kind, name: name.to_owned(), labels, template, bytes: redacted_bytes(&bytes?) };
-    check(&draft).map_err(|why| from.reject(why)).ok()?;
+    check(&draft).map_err(|reason| from.reject(reason)).ok()?;
     from.record_declared(format!("{kind} {name}"));
     Some(draft)
 }
@@ -153,11 +153,11 @@ fn parse_content_mount(from: &Cursor<'_>, kind: ContentKind, into: &mut Draft) -
     };
     let key = source.text()?;
     let objects = Rc::clone(&into.objects);
-    let (all, section) = match kind {
+    let (contents, section) = match kind {
         ContentKind::Secret => (&objects.secrets, "secrets"),
         ContentKind::Config | ContentKind::Credential => (&objects.configs, "configs"),
     };
-    let content = find(all, section, &source, key)?;
+    let content = find(contents, section, &source, key)?;
     if content.is_external {
         into.external.insert((kind.word(), content.name.clone()));
     }

@@ -93,8 +93,8 @@ pub(super) fn parse_cron(service: &Cursor<'_>, into: &mut Draft) {
 }
 
 fn parse_overlap(from: &Cursor<'_>, into: &mut Cron) {
-    let all = [Overlap::Skip, Overlap::Replace, Overlap::Allow, Overlap::Queue];
-    into.spec.overlap = from.parse_one_of(&all.map(|it| (it.word(), it))).unwrap_or(into.spec.overlap);
+    let variants = [Overlap::Skip, Overlap::Replace, Overlap::Allow, Overlap::Queue];
+    into.spec.overlap = from.parse_one_of(&variants.map(|it| (it.word(), it))).unwrap_or(into.spec.overlap);
 }
 
 fn check_dependencies(service: &Cursor<'_>, draft: &Draft) {

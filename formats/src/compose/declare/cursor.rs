@@ -46,7 +46,7 @@ impl<'a> ParseContext<'a> {
     pub(super) fn new(files: &'a Files, project: &'a Project, stack: Option<String>, layout: Layout) -> Self {
         let defaults =
             files.contents.get(".env").and_then(|text| load::parse_dotenv(text).ok()).unwrap_or_default();
-        let (diagnostics, needs) = (RefCell::default(), RefCell::default());
+        let (diagnostics, needed_files) = (RefCell::default(), RefCell::default());
         Self {
             files,
             project,
@@ -56,7 +56,7 @@ impl<'a> ParseContext<'a> {
             layout,
             diagnostics,
             error_count: Cell::new(0),
-            needed_files: needs,
+            needed_files,
         }
     }
 
@@ -94,8 +94,8 @@ impl<'a> ParseContext<'a> {
     /// The services of all profiles, by key.
     pub(super) fn all_services(&'a self) -> Vec<(&'a str, Cursor<'a>)> {
         let enabled = self.project.root.get("services").into_iter().flat_map(Node::entries);
-        let all = enabled.map(|(key, node)| (&key.name, node)).chain(&self.project.disabled);
-        all.map(|(key, node)| (key.as_str(), self.service_cursor(key, node))).collect()
+        let services = enabled.map(|(key, node)| (&key.name, node)).chain(&self.project.disabled);
+        services.map(|(key, node)| (key.as_str(), self.service_cursor(key, node))).collect()
     }
 
     /// A service of any profile.
@@ -121,8 +121,8 @@ impl<'a> ParseContext<'a> {
         if let Some(bytes) = self.files.contents.get(path) {
             return FileLookup::Bytes(bytes);
         }
-        if let Some(why) = self.files.missing.get(path) {
-            return FileLookup::Missing(why);
+        if let Some(reason) = self.files.missing.get(path) {
+            return FileLookup::Missing(reason);
         }
         self.needed_files.borrow_mut().insert(path.to_owned());
         FileLookup::NotLoaded
@@ -276,12 +276,12 @@ impl<'a> Cursor<'a> {
         self.parse_one_of(&T::ALL.iter().map(|value| (value.name(), *value)).collect::<Vec<_>>())
     }
 
-    /// Parses a name and returns the matching value from `all`.
-    pub(super) fn parse_one_of<T: Copy>(&self, all: &[(&str, T)]) -> Option<T> {
+    /// Parses a name and returns the matching value from `choices`.
+    pub(super) fn parse_one_of<T: Copy>(&self, choices: &[(&str, T)]) -> Option<T> {
         self.parse_with(|text| {
-            let found = all.iter().find(|(name, _)| *name == text).map(|(_, value)| *value);
+            let found = choices.iter().find(|(name, _)| *name == text).map(|(_, value)| *value);
             found.ok_or_else(|| {
-                let names: Vec<&str> = all.iter().map(|(name, _)| *name).collect();
+                let names: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
                 format!("invalid value `{}`; expected {}", sanitize_for_display(text), names.join(" or "))
             })
         })

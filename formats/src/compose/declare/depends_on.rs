@@ -39,9 +39,9 @@ pub(super) const DEPENDS_ON_KEYS: &[Key<DependsOn>] = &[
 ];
 
 fn parse_condition(from: &Cursor<'_>, into: &mut DependsOn) {
-    let all = [Condition::Started, Condition::Healthy, Condition::Completed];
+    let variants = [Condition::Started, Condition::Healthy, Condition::Completed];
     into.condition =
-        from.parse_one_of(&all.map(|condition| (condition.word(), condition))).unwrap_or_default();
+        from.parse_one_of(&variants.map(|condition| (condition.word(), condition))).unwrap_or_default();
 }
 
 fn parse_depends_on(from: &Cursor<'_>, into: &mut Draft) {

@@ -148,7 +148,7 @@ fn parse_generic_resources(from: &Cursor<'_>, into: &mut Draft) {
 /// Parses a restart policy in the legacy `restart` syntax.
 fn parse_restart(text: &str) -> Result<RestartPolicy, String> {
     let policy = |condition| RestartPolicy { condition, ..RestartPolicy::default() };
-    let wrong = || {
+    let invalid = || {
         format!(
             "invalid restart policy `{}`; expected no, always, unless-stopped or on-failure[:ATTEMPTS]",
             sanitize_for_display(text)
@@ -159,11 +159,11 @@ fn parse_restart(text: &str) -> Result<RestartPolicy, String> {
         ("no" | "false", "") => Ok(policy(RestartCondition::None)),
         ("on-failure", "") => Ok(policy(RestartCondition::OnFailure)),
         ("on-failure", attempts) => {
-            let attempts: u32 = attempts.parse().map_err(|_| wrong())?;
+            let attempts: u32 = attempts.parse().map_err(|_| invalid())?;
             let max_attempts = Some(attempts).filter(|attempts| *attempts > 0);
             Ok(RestartPolicy { max_attempts, ..policy(RestartCondition::OnFailure) })
         }
-        _ => Err(wrong()),
+        _ => Err(invalid()),
     }
 }
 

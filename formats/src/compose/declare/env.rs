@@ -14,8 +14,9 @@ pub(super) const KEYS: &[Key<Draft>] = &[
 
 /// Reads `environment` and `env_file`. `environment` takes precedence, and values in the files may refer to it.
 pub(super) fn resolve_environment(from: &Cursor<'_>, into: &mut Draft) {
-    let own = from.get("environment").map(|from| parse_environment(&from)).unwrap_or_default();
-    let known = |name: &str| from.scope.variable(name).map(str::to_owned).or_else(|| own.get(name)?.clone());
+    let inline_env = from.get("environment").map(|from| parse_environment(&from)).unwrap_or_default();
+    let lookup =
+        |name: &str| from.scope.variable(name).map(str::to_owned).or_else(|| inline_env.get(name)?.clone());
     for item in from.get("env_file").iter().flat_map(Cursor::one_or_many) {
         let mut file = EnvFile { path: String::new(), is_required: true, is_raw: false };
         if item.is_map() {
@@ -23,9 +24,9 @@ pub(super) fn resolve_environment(from: &Cursor<'_>, into: &mut Draft) {
         } else {
             file.path = parse_string(&item);
         }
-        read(&item, &file, &known, &mut into.env);
+        read(&item, &file, &lookup, &mut into.env);
     }
-    into.env.extend(own.into_iter().filter_map(|(name, value)| Some((name, value?))));
+    into.env.extend(inline_env.into_iter().filter_map(|(name, value)| Some((name, value?))));
 }
 
 /// A variable without a value is taken from the deploying machine's environment, if it is set there.
@@ -66,11 +67,11 @@ fn parse_label_file(from: &Cursor<'_>, into: &mut Draft) {
     }
 }
 
-/// Adds the variables from an env file. Values can reference the `known` variables and variables from earlier files.
+/// Adds the variables from an env file. Values can reference the `lookup` variables and variables from earlier files.
 fn read(
     from: &Cursor<'_>,
     file: &EnvFile,
-    known: &dyn Fn(&str) -> Option<String>,
+    lookup: &dyn Fn(&str) -> Option<String>,
     into: &mut BTreeMap<String, String>,
 ) {
     let path = from.path(&file.path);
@@ -81,7 +82,7 @@ fn read(
     let mut unset = Vec::new();
     let added = match file.is_raw {
         true => parse_raw_env_file(bytes).map(|variables| into.extend(variables)),
-        false => add_variables(bytes, known, into, &mut unset),
+        false => add_variables(bytes, lookup, into, &mut unset),
     };
     for line in unset {
         from.warn(format!(
@@ -90,8 +91,8 @@ fn read(
             sanitize_for_display(&file.path)
         ));
     }
-    if let Err(why) = added {
-        from.reject(format!("{}: {why}", sanitize_for_display(&file.path)));
+    if let Err(reason) = added {
+        from.reject(format!("{}: {reason}", sanitize_for_display(&file.path)));
     }
 }
 

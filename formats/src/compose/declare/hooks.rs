@@ -32,6 +32,6 @@ fn parse_hooks(from: &Cursor<'_>) -> Vec<LifecycleHook> {
 }
 
 fn parse_environment(from: &Cursor<'_>, into: &mut LifecycleHook) {
-    let all = env::parse_environment(from).into_iter();
-    into.env = all.filter_map(|(name, value)| Some(EnvVar { name, value: value? })).collect();
+    let variables = env::parse_environment(from).into_iter();
+    into.env = variables.filter_map(|(name, value)| Some(EnvVar { name, value: value? })).collect();
 }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 /// `x-http: example.com/api=8080`, a mapping with `route` and its options, or a list of these.
 pub(super) fn parse_routes(from: &Cursor<'_>, into: &mut Draft) {
-    let items = from.get("x-http").map(|given| given.one_or_many()).unwrap_or_default();
+    let items = from.get("x-http").map(|value| value.one_or_many()).unwrap_or_default();
     for item in items {
         let route =
             if item.is_map() { parse_long_form(&item) } else { item.parse_with(str::parse::<HttpRoute>) };

@@ -78,19 +78,19 @@ pub fn read(files: &Files, options: &Options) -> ReadResult {
     let stack = options.name.clone().or_else(|| project.name.clone());
     let mut scope = ParseContext::new(files, &project, stack.clone(), Layout::default());
     let mut declared = parse_project(&scope, options);
-    let uses = scope.mounted_paths.take();
-    if !uses.is_empty() {
+    let mounted_paths = scope.mounted_paths.take();
+    if !mounted_paths.is_empty() {
         scope = ParseContext::new(
             files,
             &project,
             stack,
-            Layout::new(&uses, files, &scope.stack_scoped_name("")),
+            Layout::new(&mounted_paths, files, &scope.stack_scoped_name("")),
         );
         declared = Declared { paths: scope.layout.paths(), ..parse_project(&scope, options) };
     }
-    let (found, needs) = scope.into_results();
-    if !needs.is_empty() {
-        return ReadResult::Needs(needs);
+    let (found, needed_files) = scope.into_results();
+    if !needed_files.is_empty() {
+        return ReadResult::Needs(needed_files);
     }
     let Project { mut diagnostics, .. } = *project;
     diagnostics.extend(found);
@@ -114,10 +114,10 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
     }
     link_services(&mut drafts);
     let members = sidecars::link(&services, &mut drafts);
-    let waits = |key: &str| drafts.get(key).map(|draft| &draft.depends_on);
+    let dependencies_of = |key: &str| drafts.get(key).map(|draft| &draft.depends_on);
     let (_, stuck) = dependency_order(&drafts.iter().map(|(key, draft)| (*key, &draft.depends_on)).collect());
     let mut stuck = services.iter().filter(|(key, _)| stuck.binary_search(key).is_ok());
-    let waiting = stuck.find_map(|(key, from)| Some((from, find_cycle_through(key, waits)?)));
+    let waiting = stuck.find_map(|(key, from)| Some((from, find_cycle_through(key, dependencies_of)?)));
     if let Some((from, cycle)) = waiting {
         from.reject(format!("dependency cycle: {cycle}"));
     }
@@ -132,8 +132,8 @@ fn parse_project(scope: &ParseContext<'_>, options: &Options) -> Declared {
         }
     }
     let mut contents = BTreeMap::new();
-    let own = objects.secrets.values().chain(objects.configs.values());
-    add(&top, own.filter_map(|object| object.value.clone()), &mut contents);
+    let content_objects = objects.secrets.values().chain(objects.configs.values());
+    add(&top, content_objects.filter_map(|object| object.value.clone()), &mut contents);
     let (mut joined, mut names) = (BTreeSet::new(), BTreeMap::new());
     for (key, from) in &services {
         let Some(mut draft) = drafts.remove(key) else { continue };
@@ -206,8 +206,8 @@ fn link_services(drafts: &mut BTreeMap<&str, Draft>) {
             draft.aliases.insert(alias);
         }
     }
-    let waits = drafts.values().flat_map(|draft| draft.depends_on.clone());
-    let awaited: Vec<_> = waits.filter(|(_, condition)| *condition == Condition::Completed).collect();
+    let dependencies = drafts.values().flat_map(|draft| draft.depends_on.clone());
+    let awaited: Vec<_> = dependencies.filter(|(_, condition)| *condition == Condition::Completed).collect();
     for (key, _) in awaited {
         if let Some(draft) = drafts.get_mut(key.as_str()) {
             draft.is_awaited = true;
@@ -219,12 +219,12 @@ fn link_services(drafts: &mut BTreeMap<&str, Draft>) {
 fn add(
     from: &Cursor<'_>,
     drafts: impl Iterator<Item = ContentDraft>,
-    all: &mut BTreeMap<(ContentKind, String), ContentDraft>,
+    contents: &mut BTreeMap<(ContentKind, String), ContentDraft>,
 ) {
     for draft in drafts {
         let name = draft.name.clone();
         let bytes = draft.bytes.clone();
-        if all.entry((draft.kind, name.clone())).or_insert(draft).bytes != bytes {
+        if contents.entry((draft.kind, name.clone())).or_insert(draft).bytes != bytes {
             from.reject(format!(
                 "two different secrets or configs would be called {name}; rename one with `name:`"
             ));
@@ -292,9 +292,9 @@ pub fn keys() -> Vec<KnownKey> {
 
 /// The keys of one kind of object, by name.
 fn documented_keys<T>(parent: &str, tables: &[&[Key<T>]]) -> Vec<KnownKey> {
-    let mut all: Vec<&Key<T>> = tables.iter().copied().flatten().collect();
-    all.sort_by_key(|(name, ..)| *name);
-    let known = |(name, handling, warning): &Key<T>| KnownKey {
+    let mut keys: Vec<&Key<T>> = tables.iter().copied().flatten().collect();
+    keys.sort_by_key(|(name, ..)| *name);
+    let to_known_key = |(name, handling, warning): &Key<T>| KnownKey {
         path: format!("{parent}{name}"),
         outcome: handling.outcome(),
         warning: match handling {
@@ -302,7 +302,7 @@ fn documented_keys<T>(parent: &str, tables: &[&[Key<T>]]) -> Vec<KnownKey> {
             Applied(_) | Noted | Rejected => (*warning).to_owned(),
         },
     };
-    all.into_iter().map(known).collect()
+    keys.into_iter().map(to_known_key).collect()
 }
 
 #[cfg(test)]

@@ -164,7 +164,7 @@ fn parse_short_form(text: &str) -> Result<MountEntry, String> {
 }
 
 fn add_volume_mount(from: &Cursor<'_>, entry: MountEntry, into: &mut Draft) {
-    let MountEntry { source, target, read_only, no_copy, labels: own, mut scope, .. } = entry;
+    let MountEntry { source, target, read_only, no_copy, labels: mount_labels, mut scope, .. } = entry;
     let (mut name, mut spec) = (String::new(), VolumeSpec::default());
     if !source.is_empty() {
         let objects = Rc::clone(&into.objects);
@@ -174,7 +174,7 @@ fn add_volume_mount(from: &Cursor<'_>, entry: MountEntry, into: &mut Draft) {
         scope = if scope == VolumeScope::Auto { volume.value.1 } else { scope };
         into.external.extend(volume.is_external.then(|| ("volume", name.clone())));
     }
-    spec.labels.extend(own);
+    spec.labels.extend(mount_labels);
     into.container.mounts.push(Mount::Volume {
         source: name,
         target,

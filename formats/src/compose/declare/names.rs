@@ -50,9 +50,9 @@ pub(super) fn check_content(kind: &str, name: &str) -> Result<(), String> {
     ))
 }
 
-fn is_plain(name: &str, more: &str) -> bool {
+fn is_plain(name: &str, extra_chars: &str) -> bool {
     let edge = |c: char| c.is_ascii_alphanumeric();
-    name.starts_with(edge) && name.ends_with(edge) && name.chars().all(|c| edge(c) || more.contains(c))
+    name.starts_with(edge) && name.ends_with(edge) && name.chars().all(|c| edge(c) || extra_chars.contains(c))
 }
 
 #[cfg(test)]

@@ -3,24 +3,24 @@
 /// Returns an unquoted scalar as Docker's YAML library would reformat it, if it parses as a number and the result
 /// differs: `288` for `0440`, `1.5` for `1.50`.
 pub(super) fn reformat_like_docker(text: &str) -> Option<String> {
-    let plain = text.replace('_', "");
-    if !plain.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c)) {
+    let stripped = text.replace('_', "");
+    if !stripped.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c)) {
         return None;
     }
-    let (sign, digits) = match plain.strip_prefix('-') {
+    let (sign, digits) = match stripped.strip_prefix('-') {
         Some(digits) => ("-", digits),
-        None => ("", plain.strip_prefix('+').unwrap_or(&plain)),
+        None => ("", stripped.strip_prefix('+').unwrap_or(&stripped)),
     };
     let based = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8)];
-    let whole = based.into_iter().find_map(|(prefix, radix)| {
+    let integer = based.into_iter().find_map(|(prefix, radix)| {
         let digits = digits
             .strip_prefix(prefix)
             .filter(|digits| digits.starts_with(|c: char| c.is_ascii_hexdigit()))?;
         u64::from_str_radix(digits, radix).ok()
     });
     let is_decimal = digits.chars().all(|c| c.is_ascii_digit() || ".eE+-".contains(c));
-    let number = match whole.or_else(|| digits.parse().ok()) {
-        Some(whole) => whole.to_string(),
+    let number = match integer.or_else(|| digits.parse().ok()) {
+        Some(integer) => integer.to_string(),
         None if is_decimal => digits.parse::<f64>().ok().filter(|number| number.is_finite())?.to_string(),
         None => return None,
     };

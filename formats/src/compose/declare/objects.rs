@@ -83,14 +83,14 @@ fn parse_section<T>(
 
 /// Finds the object to which a service refers by its key.
 pub(super) fn find<'o, T>(
-    all: &'o BTreeMap<String, Object<T>>,
+    objects: &'o BTreeMap<String, Object<T>>,
     section: &str,
     from: &Cursor<'_>,
     key: &str,
 ) -> Option<&'o Object<T>> {
-    let found = all.get(key);
+    let found = objects.get(key);
     if found.is_none() {
-        let hint = typo_hint(key, all.keys().map(String::as_str));
+        let hint = typo_hint(key, objects.keys().map(String::as_str));
         from.reject(format!(
             "the file does not declare `{}`; add it under `{section}:`{hint}",
             sanitize_for_display(key)
@@ -105,13 +105,13 @@ pub(super) fn labels(from: &Cursor<'_>) -> Labels {
 
 /// The name of an object in the cluster, and whether it is external.
 pub(super) fn name_and_external(from: &Cursor<'_>, key: &str) -> (String, bool) {
-    let named = |from: &Cursor<'_>| from.get("name")?.text().map(str::to_owned);
+    let name_of = |from: &Cursor<'_>| from.get("name")?.text().map(str::to_owned);
     let external = from.get("external");
     // In old files, `external` holds the name.
     let older = external.as_ref().filter(|external| external.is_map());
     let is_external =
         older.is_some() || external.as_ref().is_some_and(|external| !external.is_map() && external.boolean());
-    let name = named(from).or_else(|| named(older?));
+    let name = name_of(from).or_else(|| name_of(older?));
     let default = || if is_external { key.to_owned() } else { from.scope.stack_scoped_name(key) };
     let name = name.unwrap_or_else(default);
     if is_external {
@@ -160,8 +160,8 @@ fn parse_network(from: &Cursor<'_>, key: &str) -> Object<NetworkSpec> {
     let mut value = NetworkSpec { labels: labels(from), ..NetworkSpec::new(&name) };
     if !is_external {
         parse_object(from, &[NETWORK_KEYS], &mut value);
-        if let Err(why) = check_label("network", &name) {
-            from.reject(why);
+        if let Err(reason) = check_label("network", &name) {
+            from.reject(reason);
         }
         // The host network has no separate driver in rswarm.
         if name == HOST_NETWORK {
@@ -249,8 +249,8 @@ fn parse_volume(from: &Cursor<'_>, key: &str) -> Object<(VolumeSpec, VolumeScope
     } else {
         value.labels = labels(from);
         parse_object(from, &[VOLUME_KEYS], &mut value);
-        if let Err(why) = value.file_system() {
-            from.reject(why);
+        if let Err(reason) = value.file_system() {
+            from.reject(reason);
         }
     }
     Object { name, is_external, value: (value, super::mounts::parse_scope(from)) }

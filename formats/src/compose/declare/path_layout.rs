@@ -45,16 +45,16 @@ pub(super) struct Layout {
 
 impl Layout {
     /// Chooses the storage for each path. `prefix` is the name prefix of the stack's objects.
-    pub(super) fn new(uses: &MountsByPath, files: &Files, prefix: &str) -> Self {
+    pub(super) fn new(mounts: &MountsByPath, files: &Files, prefix: &str) -> Self {
         let (mut layout, existing) =
             (Self { prefix: prefix.to_owned(), ..Self::default() }, &files.existing.volumes);
         // A directory comes before the paths inside it.
-        for (path, uses) in uses {
-            let storage = choose_storage(path, uses, files, prefix, layout.is_in_volume(path));
+        for (path, mounts) in mounts {
+            let storage = choose_storage(path, mounts, files, prefix, layout.is_in_volume(path));
             layout.storage.insert(path.clone(), storage);
             layout
                 .shadowed_paths
-                .insert(path.clone(), uses.iter().flat_map(|it| it.shadowed_paths.clone()).collect());
+                .insert(path.clone(), mounts.iter().flat_map(|it| it.shadowed_paths.clone()).collect());
         }
         // When a directory's own mount is removed, its files stay visible through the parent directory's mount.
         for (name, is_imported) in existing {
@@ -68,13 +68,13 @@ impl Layout {
         }
         for (path, storage) in &layout.storage {
             if matches!(storage, Storage::Volume { .. }) {
-                let around = (0..path.len()).filter_map(|end| {
+                let ancestors = (0..path.len()).filter_map(|end| {
                     let name = path_names::volume_name(prefix, &path[..end], false);
                     relative_to(&path[..end], path)
                         .filter(|_| existing.contains_key(&name))
-                        .map(|rest| (name, rest))
+                        .map(|subpath| (name, subpath))
                 });
-                layout.ancestor_volumes.insert(path.clone(), around.collect());
+                layout.ancestor_volumes.insert(path.clone(), ancestors.collect());
             }
         }
         layout
@@ -147,18 +147,18 @@ pub(super) fn is_private(local: Option<&LocalPath>) -> bool {
 
 fn choose_storage(
     path: &[String],
-    uses: &[PathMount],
+    mounts: &[PathMount],
     files: &Files,
     prefix: &str,
     is_in_volume: bool,
 ) -> Storage {
-    let (existing, source) = (&files.existing, uses.first().map_or("", |first| &first.source));
+    let (existing, source) = (&files.existing, mounts.first().map_or("", |first| &first.source));
     let name = |is_file| path_names::volume_name(prefix, path, is_file);
-    let is_written = uses.iter().any(|it| it.is_writable)
+    let is_written = mounts.iter().any(|it| it.is_writable)
         || existing
             .written_volumes
             .contains(&name(matches!(files.local_paths.get(source), Some(LocalPath::File { .. }))));
-    let former = |is_file| Some(name(is_file)).filter(|name| existing.volumes.contains_key(name));
+    let existing_volume = |is_file| Some(name(is_file)).filter(|name| existing.volumes.contains_key(name));
     let is_imported = |is_file| existing.volumes.get(&name(is_file)) == Some(&true);
     let volume =
         |is_file| Storage::Volume { name: name(is_file), is_file, is_imported: is_imported(is_file) };
@@ -176,9 +176,9 @@ fn choose_storage(
             };
             let fits = bytes.is_some_and(|bytes| (1..=kind.max_bytes()).contains(&bytes.len()));
             let needs_any_node =
-                uses.iter().any(|it| it.has_multiple_tasks || it.has_constraints && uses.len() > 1);
+                mounts.iter().any(|it| it.has_multiple_tasks || it.has_constraints && mounts.len() > 1);
             match is_written {
-                true if fits && former(true).is_none() && (uses_legacy_config || needs_any_node) => {
+                true if fits && existing_volume(true).is_none() && (uses_legacy_config || needs_any_node) => {
                     Storage::Content
                 }
                 true => volume(true),
@@ -186,12 +186,14 @@ fn choose_storage(
                 false => Storage::Immutable { is_file: true },
             }
         }
-        (Some(LocalPath::Absent | LocalPath::Empty), _) if former(true).is_some() => volume(true),
-        (Some(LocalPath::Absent | LocalPath::Empty), _) if content.is_some() && former(false).is_none() => {
+        (Some(LocalPath::Absent | LocalPath::Empty), _) if existing_volume(true).is_some() => volume(true),
+        (Some(LocalPath::Absent | LocalPath::Empty), _)
+            if content.is_some() && existing_volume(false).is_none() =>
+        {
             Storage::Rejected("it was deployed as a file, which is missing now".to_owned())
         }
-        (Some(LocalPath::Absent | LocalPath::Empty), _) if former(false).is_some() => volume(false),
-        (Some(LocalPath::Absent), _) if uses.iter().any(|it| it.must_exist) => {
+        (Some(LocalPath::Absent | LocalPath::Empty), _) if existing_volume(false).is_some() => volume(false),
+        (Some(LocalPath::Absent), _) if mounts.iter().any(|it| it.must_exist) => {
             Storage::Rejected("it does not exist, and `create_host_path` is false".to_owned())
         }
         (Some(_), _) if is_written || is_in_volume || is_imported(false) => volume(false),

@@ -36,8 +36,8 @@ pub(super) fn add_relative_mounts(service: &Cursor<'_>, into: &mut Draft) {
         into.container.mounts.iter().map(Mount::target).chain(relative.iter().map(|it| it.target.as_str()));
     let targets: Vec<PathBuf> = targets.map(PathBuf::from).collect();
     for (mount, from) in relative.iter().filter_map(|mount| Some((mount, items.get(mount.index)?))) {
-        let (path, found) = (components(&mount.source), from.scope.find(&mount.source));
-        if matches!(found, FileLookup::NotLoaded) {
+        let (path, lookup) = (components(&mount.source), from.scope.find(&mount.source));
+        if matches!(lookup, FileLookup::NotLoaded) {
             continue;
         }
         let is_file = |target: &Path| {
@@ -47,8 +47,8 @@ pub(super) fn add_relative_mounts(service: &Cursor<'_>, into: &mut Draft) {
             relative.iter().any(|it| Path::new(&it.target) == target && is_local_file(it))
         };
         let covered = targets.iter().filter(|_| mount.read_only).filter_map(|target| {
-            let rest = target.strip_prefix(&mount.target).ok()?.to_str()?;
-            Some((path_names::relative_to(&[], &components(rest))?, is_file(target)))
+            let subpath = target.strip_prefix(&mount.target).ok()?.to_str()?;
+            Some((path_names::relative_to(&[], &components(subpath))?, is_file(target)))
         });
         let (source, writes, covered) = (mount.source.clone(), !mount.read_only, covered.collect());
         let used = PathMount {
@@ -61,7 +61,7 @@ pub(super) fn add_relative_mounts(service: &Cursor<'_>, into: &mut Draft) {
         };
         from.scope.mounted_paths.borrow_mut().entry(path.clone()).or_default().push(used);
         let Some(storage) = from.scope.layout.get(&path) else { continue };
-        match (storage, found) {
+        match (storage, lookup) {
             (Storage::Content, FileLookup::Bytes(bytes)) => {
                 if from.scope.layout.is_in_volume(&path) {
                     from.warn("this is a copy of the local file; to see what other containers write to it, mount its directory");
@@ -77,11 +77,11 @@ pub(super) fn add_relative_mounts(service: &Cursor<'_>, into: &mut Draft) {
                 into.container.mounts.extend(volume_mount(&path, storage, mount.clone()));
             }
         }
-        for (inner, rest, storage) in from.scope.layout.nested_volumes(&path) {
-            let target = Path::new(&mount.target).join(rest);
-            let covers =
+        for (inner, subpath, storage) in from.scope.layout.nested_volumes(&path) {
+            let target = Path::new(&mount.target).join(subpath);
+            let shadows_target =
                 |other: &PathBuf| target.starts_with(other) && !Path::new(&mount.target).starts_with(other);
-            if !targets.iter().any(covers) {
+            if !targets.iter().any(shadows_target) {
                 let target = target.to_string_lossy().into_owned();
                 if storage.is_file() && !mount.read_only {
                     from.warn(format!(
@@ -156,8 +156,8 @@ fn mount_as_config(from: &Cursor<'_>, mount: &RelativeMount, bytes: &[u8], into:
         template: false,
         bytes: contents::redacted_bytes(bytes),
     };
-    if let Err(why) = contents::check(&draft) {
-        return from.reject(why);
+    if let Err(reason) = contents::check(&draft) {
+        return from.reject(reason);
     }
     if !mount.read_only {
         from.warn(format!(

@@ -22,8 +22,8 @@ pub(super) fn directory_from_name(prefix: &str, name: &str) -> Option<Components
 
 /// The config or secret name for a file: the stack's prefix, followed by the end of the path as written.
 pub fn content_name(prefix: &str, path: &str) -> String {
-    let plain = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
-    let path: String = path.chars().map(plain).collect();
+    let sanitize = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
+    let path: String = path.chars().map(sanitize).collect();
     let available = CONTENT_NAME_MAX.saturating_sub(prefix.len());
     let end = path.get(path.len().saturating_sub(available)..).unwrap_or_default();
     format!("{prefix}{}", end.trim_matches(|c: char| !c.is_ascii_alphanumeric()))

@@ -63,14 +63,14 @@ fn parse_ports(from: &Cursor<'_>, into: &mut Draft) {
 
 /// `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`
 fn parse_short_form(text: &str) -> Result<Port, String> {
-    let (ports, named) = text.rsplit_once('/').unwrap_or((text, "tcp"));
+    let (ports, protocol_name) = text.rsplit_once('/').unwrap_or((text, "tcp"));
     let (rest, target) = ports.rsplit_once(':').unwrap_or(("", ports));
     let (address, published) = rest.rsplit_once(':').unwrap_or(("", rest));
     Ok(Port {
         address: address.to_owned(),
         published: published.to_owned(),
         target: target.to_owned(),
-        protocol: parse_protocol(named)?,
+        protocol: parse_protocol(protocol_name)?,
         mode: PortMode::Ingress,
     })
 }

@@ -20,8 +20,8 @@ pub(super) fn parse_schedule(from: &Cursor<'_>) -> Schedule {
     {
         name.clone_into(&mut schedule.timezone);
     }
-    let given = if from.is_map() { from.get("schedule") } else { Some(from.clone()) };
-    if let Some(at) = given {
+    let value = if from.is_map() { from.get("schedule") } else { Some(from.clone()) };
+    if let Some(at) = value {
         schedule.expressions = at.strings();
         if at.is_off() {
             at.reject("the schedule is empty; expected an expression such as \"30 2 * * *\"");

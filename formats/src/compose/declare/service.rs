@@ -158,7 +158,7 @@ fn has_path(from: &Cursor<'_>, path: &str) -> bool {
 
 /// Reads a service, without the settings that other services impose on it.
 pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
-    let given = FIELDS.iter().filter(|(_, paths)| paths.split(' ').any(|path| has_path(from, path)));
+    let present_fields = FIELDS.iter().filter(|(_, paths)| paths.split(' ').any(|path| has_path(from, path)));
     let mut draft = Draft {
         objects: Rc::clone(objects),
         container: ContainerSpec { labels: labels(from), ..ContainerSpec::new("") },
@@ -189,7 +189,7 @@ pub(super) fn read(from: &Cursor<'_>, objects: &Rc<Objects>) -> Draft {
         create_paths: BTreeSet::new(),
         relative_mounts: Vec::new(),
         on_node_loss: from.get("x-on-node-loss").and_then(|policy| policy.parse_one_of(&NODE_LOSS_POLICIES)),
-        fields: given.map(|(field, _)| *field).chain(ALWAYS_DECLARED).collect(),
+        fields: present_fields.map(|(field, _)| *field).chain(ALWAYS_DECLARED).collect(),
     };
     parse_object(from, SERVICE_KEYS, &mut draft);
     mounts::parse_scratch(from, &mut draft);
@@ -213,8 +213,8 @@ impl Draft {
     /// Builds the final service, once all services in the file have been read.
     pub(super) fn finish(mut self, from: &Cursor<'_>, key: &str) -> ServiceDraft {
         let name = from.scope.service_name(key);
-        if let Err(why) = check_label("service", &name) {
-            from.reject(why);
+        if let Err(reason) = check_label("service", &name) {
+            from.reject(reason);
         }
         if self.scale.is_some_and(|scale| self.replicas.is_some_and(|replicas| replicas != scale)) {
             from.reject("`scale` conflicts with `deploy.replicas`; remove `scale`");
@@ -240,7 +240,7 @@ impl Draft {
             on_node_loss: self.on_node_loss,
             ..TaskSpec::default()
         };
-        let waits = self.depends_on.into_iter();
+        let dependencies = self.depends_on.into_iter();
         let spec = ServiceSpec {
             name,
             labels: self.labels,
@@ -249,7 +249,9 @@ impl Draft {
             update: self.update,
             rollback: self.rollback,
             endpoint: self.endpoint,
-            depends_on: waits.map(|(key, condition)| (from.scope.service_name(&key), condition)).collect(),
+            depends_on: dependencies
+                .map(|(key, condition)| (from.scope.service_name(&key), condition))
+                .collect(),
             scheduling: deploy::parse_scheduling(from),
             strategy: super::strategy::parse_strategy(from),
             spelling: None,

@@ -71,8 +71,8 @@ pub(super) fn link<'a>(
         move_dependencies(services, &owners, drafts, &mut members);
     }
     let mut ordered = Vec::new();
-    let is_free = |member: &Member<'_>, left: &[Member<'_>]| {
-        !left.iter().any(|it| member.after.iter().any(|key| key == it.key))
+    let is_free = |member: &Member<'_>, remaining: &[Member<'_>]| {
+        !remaining.iter().any(|it| member.after.iter().any(|key| key == it.key))
     };
     while let Some(next) = members.iter().position(|it| is_free(it, &members)) {
         ordered.push(members.remove(next));
@@ -126,9 +126,9 @@ fn move_dependencies(
         } else if !draft.depends_on.contains_key(&other) {
             draft.optional_dependencies.insert(other.clone());
         }
-        let known = draft.depends_on.entry(other).or_insert(condition);
-        if *known == Condition::Started {
-            *known = condition;
+        let existing = draft.depends_on.entry(other).or_insert(condition);
+        if *existing == Condition::Started {
+            *existing = condition;
         }
     }
 }
@@ -160,18 +160,18 @@ pub(super) fn merge(members: &[Member<'_>], services: &mut BTreeMap<String, Serv
         name_container(&mut member.spec, key);
         name_container(&mut owner.spec, owner_key);
         let is_on_host = owner.spec.task.is_on_host();
-        let (task, own) = (Arc::make_mut(&mut owner.spec.task), &member.spec.task);
+        let (task, member_task) = (Arc::make_mut(&mut owner.spec.task), &member.spec.task);
         // As under Docker, one container's exit does not take down the others.
         task.restart.in_place |= owner.fields.insert("restart-in-place".into());
-        let (name, mut container) = (sanitize_for_display(owner_key), own.containers[0].clone());
-        let has_other_policy = (own.restart.condition, own.restart.max_attempts)
+        let (name, mut container) = (sanitize_for_display(owner_key), member_task.containers[0].clone());
+        let has_other_policy = (member_task.restart.condition, member_task.restart.max_attempts)
             != (task.restart.condition, task.restart.max_attempts);
         if member.fields.contains("restart") && container.role == ContainerRole::Main && has_other_policy {
             from.warn(format!("its restart policy is ignored; that of `{name}` applies to the whole task"));
         }
-        let has_own_bounds =
-            own.resources.bounds != Default::default() && own.resources.bounds != task.resources.bounds;
-        if has_own_bounds || !own.resources.generic.is_empty() {
+        let has_own_bounds = member_task.resources.bounds != Default::default()
+            && member_task.resources.bounds != task.resources.bounds;
+        if has_own_bounds || !member_task.resources.generic.is_empty() {
             from.reject(format!(
                 "only CPU and memory can be set for each container; set other resources for `{name}`"
             ));
@@ -179,7 +179,7 @@ pub(super) fn merge(members: &[Member<'_>], services: &mut BTreeMap<String, Serv
         if rswarm_routes::labels::has_any(&container.labels) {
             from.reject(format!("routes belong to the whole task; move their labels to `{name}`"));
         }
-        let (limits, reservations) = (own.resources.limits, own.resources.reservations);
+        let (limits, reservations) = (member_task.resources.limits, member_task.resources.reservations);
         container.resources = ContainerResources { limits, reservations, ..ContainerResources::default() };
         container.options.host_network = is_on_host;
         task.containers.push(container);

@@ -89,10 +89,11 @@ pub(super) fn check_extension(parent: &Cursor<'_>, name: &str, value: &Cursor<'_
         "x-cron" => ("services", "schedule", "move it into a service, beside `image`"),
         "x-backup" => ("volumes", "to", "move it into a volume under the top-level `volumes:`"),
         _ => {
-            let is_near =
-                |known: &&str| name.len().abs_diff(known.len()) <= 1 && edit_distance(name, known) == 1;
-            if let Some(known) = EXTENSIONS.into_iter().find(is_near) {
-                value.warn(format!("this extension is ignored; did you mean `{known}`?"));
+            let is_near = |candidate: &&str| {
+                name.len().abs_diff(candidate.len()) <= 1 && edit_distance(name, candidate) == 1
+            };
+            if let Some(candidate) = EXTENSIONS.into_iter().find(is_near) {
+                value.warn(format!("this extension is ignored; did you mean `{candidate}`?"));
             }
             return;
         }

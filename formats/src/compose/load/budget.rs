@@ -61,8 +61,8 @@ impl Budget {
     /// # Errors
     /// If the budget is exhausted.
     pub fn take(&mut self, size: Size) -> Result<(), String> {
-        let left = self.nodes.checked_sub(size.nodes).zip(self.bytes.checked_sub(size.bytes));
-        let (nodes, bytes) = left.ok_or_else(|| {
+        let remaining = self.nodes.checked_sub(size.nodes).zip(self.bytes.checked_sub(size.bytes));
+        let (nodes, bytes) = remaining.ok_or_else(|| {
             format!(
                 "the files exceed {NODES_MAX} values or {} MiB after expanding anchors, variables and `extends`; \
                 use fewer of them",

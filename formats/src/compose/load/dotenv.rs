@@ -12,35 +12,35 @@ pub fn parse_dotenv(text: &[u8]) -> Result<BTreeMap<String, String>, String> {
     parse_with_variables(text, &BTreeMap::new())
 }
 
-/// Parses a file whose values may reference the `known` variables. A name without a value inherits the known variable
+/// Parses a file whose values may reference the `environment` variables. A name without a value inherits the known variable
 /// of that name.
 pub fn parse_with_variables(
     text: &[u8],
-    known: &BTreeMap<String, String>,
+    environment: &BTreeMap<String, String>,
 ) -> Result<BTreeMap<String, String>, String> {
-    parse_reporting_unset(text, known, &mut Vec::new())
+    parse_reporting_unset(text, environment, &mut Vec::new())
 }
 
 /// Like [`parse_with_variables`], but also adds the lines that reference unset variables to `unset`. Such references
 /// expand to an empty string and are often unintended, as when a password contains a dollar sign.
 pub fn parse_reporting_unset(
     text: &[u8],
-    known: &BTreeMap<String, String>,
+    environment: &BTreeMap<String, String>,
     unset: &mut Vec<usize>,
 ) -> Result<BTreeMap<String, String>, String> {
     let mut read = BTreeMap::new();
-    add_variables(text, &|name| known.get(name).cloned(), &mut read, unset).map(|()| read)
+    add_variables(text, &|name| environment.get(name).cloned(), &mut read, unset).map(|()| read)
 }
 
 /// Like [`parse_reporting_unset`], but adds to `read`, the variables from earlier files, which values can reference.
 pub(crate) fn add_variables(
     text: &[u8],
-    known: VariableLookup<'_>,
+    lookup: VariableLookup<'_>,
     read: &mut BTreeMap<String, String>,
     unset: &mut Vec<usize>,
 ) -> Result<(), String> {
     let text = text::decode_text(text).map_err(|fault| format!("line {}: {}", fault.line, fault.text))?;
-    let (mut rest, mut counted, mut line) = (text.as_str(), 0, 1);
+    let (mut rest, mut counted_bytes, mut line) = (text.as_str(), 0, 1);
     loop {
         rest = rest.trim_start();
         if rest.is_empty() {
@@ -51,10 +51,10 @@ pub(crate) fn add_variables(
             continue;
         }
         let start = text.len() - rest.len();
-        line += text[std::mem::replace(&mut counted, start)..start].matches('\n').count();
+        line += text[std::mem::replace(&mut counted_bytes, start)..start].matches('\n').count();
         let mut used = UsedVariables::default();
         rest =
-            parse_variable(rest, known, read, &mut used).map_err(|error| format!("line {line}: {error}"))?;
+            parse_variable(rest, lookup, read, &mut used).map_err(|error| format!("line {line}: {error}"))?;
         if !used.unset.is_empty() {
             unset.push(line);
         }
@@ -64,7 +64,7 @@ pub(crate) fn add_variables(
 /// Parses the variable at the start of `text`, and returns the remaining input.
 fn parse_variable<'t>(
     text: &'t str,
-    known: VariableLookup<'_>,
+    lookup: VariableLookup<'_>,
     read: &mut BTreeMap<String, String>,
     used: &mut UsedVariables,
 ) -> Result<&'t str, String> {
@@ -81,7 +81,7 @@ fn parse_variable<'t>(
         return Err(text.to_owned());
     }
     if text[end..].is_empty() || text[end..].starts_with('\n') {
-        if let Some(value) = known(name) {
+        if let Some(value) = lookup(name) {
             read.insert(name.to_owned(), value);
         }
         return Ok(&text[end..]);
@@ -91,12 +91,12 @@ fn parse_variable<'t>(
         Some('\'') => parse_quoted(&value[1..], '\'')?,
         Some('"') => {
             let (value, rest) = parse_quoted(&value[1..], '"')?;
-            (expand_variables(&unescape(&value), known, read, used)?, rest)
+            (expand_variables(&unescape(&value), lookup, read, used)?, rest)
         }
         _ => {
             let (line, rest) = value.split_once('\n').unwrap_or((value, ""));
             let line = line.split_once(" #").map_or(line, |(value, _)| value);
-            (expand_variables(line.trim(), known, read, used)?, rest)
+            (expand_variables(line.trim(), lookup, read, used)?, rest)
         }
     };
     read.insert(name.to_owned(), value);
@@ -163,11 +163,11 @@ fn unescape(text: &str) -> String {
 
 fn expand_variables(
     text: &str,
-    known: VariableLookup<'_>,
+    lookup: VariableLookup<'_>,
     read: &BTreeMap<String, String>,
     used: &mut UsedVariables,
 ) -> Result<String, String> {
-    let value = |name: &str| known(name).or_else(|| read.get(name).cloned());
+    let value = |name: &str| lookup(name).or_else(|| read.get(name).cloned());
     expand(text, &value, used)
 }
 

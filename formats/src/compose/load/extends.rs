@@ -23,15 +23,15 @@ impl Loader<'_> {
         let mut extended = Vec::new();
         for (index, (key, service)) in services.iter().enumerate() {
             if service.get("extends").is_some()
-                && let Some(whole) =
+                && let Some(resolved) =
                     self.resolve_extends(&source, &key.name, &key.location, scope, &mut Vec::new())
             {
-                extended.push((index, whole));
+                extended.push((index, resolved));
             }
         }
         if let Some(Value::Map(services)) = tree.get_mut("services").map(|services| &mut services.value) {
-            for (index, whole) in extended {
-                services[index].1 = whole;
+            for (index, resolved) in extended {
+                services[index].1 = resolved;
             }
         }
     }
@@ -46,7 +46,7 @@ impl Loader<'_> {
         scope: &FileScope,
         chain: &mut Vec<String>,
     ) -> Option<Node> {
-        let Some(own) = find_service(source.tree, name) else {
+        let Some(service) = find_service(source.tree, name) else {
             let earlier = source.earlier_files.and_then(|tree| find_service(tree, name));
             // The base service might be in a file that has not been loaded yet.
             if earlier.is_none() && self.needed_files.is_empty() {
@@ -55,8 +55,8 @@ impl Loader<'_> {
             }
             return self.copy(earlier?, from);
         };
-        let mut own = self.copy(own, from)?;
-        let Some(extends) = take(&mut own, "extends") else { return Some(own) };
+        let mut service = self.copy(service, from)?;
+        let Some(extends) = take(&mut service, "extends") else { return Some(service) };
         let link = format!("{name} ({})", source.file);
         if chain.contains(&link) || chain.len() >= CHAIN_MAX {
             let text = format!("circular or too deeply nested `extends`: {} → {link}", chain.join(" → "));
@@ -84,7 +84,7 @@ impl Loader<'_> {
             }
         };
         chain.pop();
-        self.merge_values(base?, own, &["services", name])
+        self.merge_values(base?, service, &["services", name])
     }
 
     /// The tree of a file that `extends` refers to.

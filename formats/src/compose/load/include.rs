@@ -12,10 +12,10 @@ const INCLUDES_MAX: usize = 1000;
 const SECTIONS: [&str; 6] = ["services", "networks", "volumes", "secrets", "configs", "models"];
 
 impl Loader<'_> {
-    /// Merges the included files over `whole`. `including` is the chain of files whose `include` led here.
+    /// Merges the included files over `merged`. `including` is the chain of files whose `include` led here.
     pub(super) fn include(
         &mut self,
-        mut whole: Option<Node>,
+        mut merged: Option<Node>,
         includes: &Node,
         scope: &FileScope,
         including: &mut Vec<String>,
@@ -25,12 +25,12 @@ impl Loader<'_> {
             if let Value::Map(sections) = &mut included.value {
                 sections.retain(|(key, _)| SECTIONS.contains(&key.name.as_str()));
             }
-            whole = match whole {
+            merged = match merged {
                 Some(base) => self.merge_values(base, included, &[]),
                 None => Some(included),
             };
         }
-        whole
+        merged
     }
 
     fn load_included(
@@ -78,9 +78,9 @@ impl Loader<'_> {
         folder: &str,
         scope: &FileScope,
     ) -> Option<BTreeMap<String, String>> {
-        let given = entry.get("env_file");
-        let names = match given {
-            Some(_) => self.file_names(given, scope, &entry.location)?,
+        let env_file = entry.get("env_file");
+        let names = match env_file {
+            Some(_) => self.file_names(env_file, scope, &entry.location)?,
             // The including file has already loaded the project's own `.env`.
             None if folder.is_empty() => Vec::new(),
             None => vec![paths::join_path(folder, ".env")],
@@ -90,11 +90,11 @@ impl Loader<'_> {
             if let Some(text) = files.contents.get(&name) {
                 match dotenv::parse_with_variables(text, &scope.variables) {
                     Ok(read) => variables.extend(read),
-                    Err(why) => self.reject(&entry.location, &["include"], format!("{name}: {why}")),
+                    Err(reason) => self.reject(&entry.location, &["include"], format!("{name}: {reason}")),
                 }
-            } else if let Some(why) = files.missing.get(&name) {
-                if given.is_some() {
-                    self.reject(&entry.location, &["include"], format!("cannot read `{name}`: {why}"));
+            } else if let Some(reason) = files.missing.get(&name) {
+                if env_file.is_some() {
+                    self.reject(&entry.location, &["include"], format!("cannot read `{name}`: {reason}"));
                 }
             } else {
                 self.needed_files.insert(name);

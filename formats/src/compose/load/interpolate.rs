@@ -67,16 +67,16 @@ impl Expansion<'_> {
 
     /// Evaluates the expression between `${` and `}`.
     fn expand_braced(&mut self, inside: &str, depth: usize) -> Result<String, String> {
-        let (name, form) = inside.split_at(name_length(inside));
+        let (name, modifier) = inside.split_at(name_length(inside));
         if name.is_empty() {
             return Err(format!("`${{{inside}}}` has no variable name; use `$$` for a literal dollar sign"));
         }
-        if form.is_empty() {
+        if modifier.is_empty() {
             return Ok(self.expand_name(name));
         }
-        let (sign, counts_empty) = match form.strip_prefix(':') {
+        let (sign, counts_empty) = match modifier.strip_prefix(':') {
             Some(sign) => (sign, false),
-            None => (form, true),
+            None => (modifier, true),
         };
         let value = self.value(name).filter(|value| counts_empty || !value.is_empty());
         if let Some(word) = sign.strip_prefix('-') {

@@ -17,49 +17,49 @@ pub struct MergeConflict {
     pub text: String,
 }
 
-/// Merges `over` into `base`, using the merge rule for this field path.
-pub fn merge(base: Node, over: Node, path: &[&str], marks: &MergeTags) -> Result<Node, MergeConflict> {
-    if marks.get(&over).is_some() || marks.get(&base) == Some(MergeTag::Reset) {
-        return Ok(over);
+/// Merges `overlay` into `base`, using the merge rule for this field path.
+pub fn merge(base: Node, overlay: Node, path: &[&str], marks: &MergeTags) -> Result<Node, MergeConflict> {
+    if marks.get(&overlay).is_some() || marks.get(&base) == Some(MergeTag::Reset) {
+        return Ok(overlay);
     }
     // A service that is included twice is the same service.
-    if path.len() == 2 && base == over {
+    if path.len() == 2 && base == overlay {
         return Ok(base);
     }
     let rule = merge_rule(path);
     if matches!(rule, MergeRule::Replaced) {
-        return Ok(over);
+        return Ok(overlay);
     }
-    let (base, over) = (rule.normalize(base), rule.normalize(over));
+    let (base, overlay) = (rule.normalize(base), rule.normalize(overlay));
     let is_other_kind = |key: &str| {
-        let kinds = (base.get(key).and_then(Node::text), over.get(key).and_then(Node::text));
-        matches!(kinds, (Some(base), Some(over)) if base != over)
+        let kinds = (base.get(key).and_then(Node::text), overlay.get(key).and_then(Node::text));
+        matches!(kinds, (Some(base), Some(overlay)) if base != overlay)
     };
     if matches!(rule, MergeRule::SameKind(key) if is_other_kind(key)) {
-        return Ok(over);
+        return Ok(overlay);
     }
-    let (Node { location: at, value: base }, Node { location: over_at, value: over }) = (base, over);
-    let value = match (base, over) {
+    let (Node { location: at, value: base }, Node { location: over_at, value: overlay }) = (base, overlay);
+    let value = match (base, overlay) {
         (base, Value::Null) => base,
-        (Value::Null, over) => return Ok(Node { location: over_at, value: over }),
-        (Value::Map(base), Value::Map(over)) => Value::Map(merge_entries(base, over, path, marks)?),
-        (Value::List(mut base), Value::List(over)) => {
-            base.extend(over);
+        (Value::Null, overlay) => return Ok(Node { location: over_at, value: overlay }),
+        (Value::Map(base), Value::Map(overlay)) => Value::Map(merge_entries(base, overlay, path, marks)?),
+        (Value::List(mut base), Value::List(overlay)) => {
+            base.extend(overlay);
             Value::List(match rule {
                 MergeRule::Distinct(identity) => deduplicate(base, identity),
                 _ => base,
             })
         }
-        (Value::Text { .. }, over @ Value::Text { .. }) => {
-            return Ok(Node { location: over_at, value: over });
+        (Value::Text { .. }, overlay @ Value::Text { .. }) => {
+            return Ok(Node { location: over_at, value: overlay });
         }
-        (_, over) if matches!(rule, MergeRule::MergeMapsOrReplace) => {
-            return Ok(Node { location: over_at, value: over });
+        (_, overlay) if matches!(rule, MergeRule::MergeMapsOrReplace) => {
+            return Ok(Node { location: over_at, value: overlay });
         }
-        (base, over) => {
+        (base, overlay) => {
             let text = format!(
                 "cannot merge {} with {} in {at}; use the same form for both, or put `!override` before this one",
-                kind(&over),
+                kind(&overlay),
                 kind(&base)
             );
             return Err(MergeConflict {
@@ -74,42 +74,42 @@ pub fn merge(base: Node, over: Node, path: &[&str], marks: &MergeTags) -> Result
 
 fn merge_entries(
     mut base: Vec<(Key, Node)>,
-    over: Vec<(Key, Node)>,
+    overlay: Vec<(Key, Node)>,
     path: &[&str],
     marks: &MergeTags,
 ) -> Result<Vec<(Key, Node)>, MergeConflict> {
     let indexes = base.iter().enumerate().map(|(index, (key, _))| (key.name.clone(), index));
     let indexes: BTreeMap<String, usize> = indexes.collect();
-    for (key, value) in over {
+    for (key, value) in overlay {
         let Some(index) = indexes.get(&key.name) else {
             base.push((key, value));
             continue;
         };
-        let earlier = &mut base[*index].1;
-        let at = earlier.location.clone();
-        let taken = Node { location: at, value: std::mem::replace(&mut earlier.value, Value::Null) };
-        *earlier = merge(taken, value, &[path, &[key.name.as_str()]].concat(), marks)?;
+        let existing = &mut base[*index].1;
+        let at = existing.location.clone();
+        let base_node = Node { location: at, value: std::mem::replace(&mut existing.value, Value::Null) };
+        *existing = merge(base_node, value, &[path, &[key.name.as_str()]].concat(), marks)?;
     }
     Ok(base)
 }
 
 /// Deduplicates items by identity. Later items replace earlier ones.
 fn deduplicate(items: Vec<Node>, identity: fn(&Node) -> Option<String>) -> Vec<Node> {
-    let (mut kept, mut indexes) = (Vec::new(), BTreeMap::<String, usize>::new());
+    let (mut unique, mut indexes) = (Vec::new(), BTreeMap::<String, usize>::new());
     for item in items {
         let Some(identity) = identity(&item) else {
-            kept.push(item);
+            unique.push(item);
             continue;
         };
         match indexes.entry(identity) {
-            Entry::Occupied(slot) => kept[*slot.get()] = item,
+            Entry::Occupied(slot) => unique[*slot.get()] = item,
             Entry::Vacant(slot) => {
-                slot.insert(kept.len());
-                kept.push(item);
+                slot.insert(unique.len());
+                unique.push(item);
             }
         }
     }
-    kept
+    unique
 }
 
 fn kind(value: &Value) -> &'static str {

@@ -12,17 +12,19 @@ impl Loader<'_> {
     pub(super) fn select(&mut self, root: &mut Node, options: &Options) -> BTreeMap<String, Node> {
         let services = root.get_mut("services").map(|services| &mut services.value);
         let Some(Value::Map(services)) = services else { return BTreeMap::new() };
-        let named = services.iter().filter(|(key, _)| options.services.contains(&key.name));
-        let implied = named.filter_map(|(_, service)| service.get("profiles")).flat_map(profile_names);
-        let wanted: BTreeSet<String> = implied.map(str::to_owned).chain(options.profiles.clone()).collect();
+        let requested = services.iter().filter(|(key, _)| options.services.contains(&key.name));
+        let implied = requested.filter_map(|(_, service)| service.get("profiles")).flat_map(profile_names);
+        let active_profiles: BTreeSet<String> =
+            implied.map(str::to_owned).chain(options.profiles.clone()).collect();
         let (mut absent, mut disabled) = (BTreeMap::new(), BTreeMap::new());
         services.retain_mut(|(name, service)| {
             let Some(profiles) = take(service, "profiles") else { return true };
             let names = profile_names(&profiles);
             // As in Compose, the empty profile name is active when no other profile is.
-            let is_wanted =
-                |name: &&str| wanted.contains(*name) || name.is_empty() && options.profiles.is_empty();
-            if names.is_empty() || wanted.contains("*") || names.iter().any(is_wanted) {
+            let is_wanted = |name: &&str| {
+                active_profiles.contains(*name) || name.is_empty() && options.profiles.is_empty()
+            };
+            if names.is_empty() || active_profiles.contains("*") || names.iter().any(is_wanted) {
                 return true;
             }
             absent.insert(name.name.clone(), names.join("`, `"));

@@ -146,9 +146,8 @@ fn subnet_identity(item: &Node) -> Option<String> {
 /// A port's merge identity: its address, published port, protocol and container port.
 fn port(item: &Node) -> Option<String> {
     let Some(short) = item.text() else {
-        let part = |key, otherwise: &str| {
-            item.get(key).and_then(text_identity).unwrap_or_else(|| otherwise.to_owned())
-        };
+        let part =
+            |key, default: &str| item.get(key).and_then(text_identity).unwrap_or_else(|| default.to_owned());
         let (address, published) = (part("host_ip", ""), part("published", ""));
         return Some(format!("{address}:{published}:{}/{}", part("target", ""), part("protocol", "tcp")));
     };

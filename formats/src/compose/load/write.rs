@@ -141,9 +141,9 @@ fn is_block(text: &str) -> bool {
 }
 
 fn write_block(out: &mut String, text: &str, column: usize) {
-    let whole = text.strip_suffix('\n');
-    out.push_str(if whole.is_some() { "|\n" } else { "|-\n" });
-    for line in whole.unwrap_or(text).split('\n') {
+    let without_newline = text.strip_suffix('\n');
+    out.push_str(if without_newline.is_some() { "|\n" } else { "|-\n" });
+    for line in without_newline.unwrap_or(text).split('\n') {
         if !line.is_empty() {
             indent(out, column);
             out.push_str(line);

@@ -49,9 +49,9 @@ pub fn parse_documents(
         let (event, span) = event.map_err(|error| to_syntax_error(&error, text))?;
         builder.handle_event(event, span)?;
     }
-    let nothing =
+    let null_node =
         || Node { location: Location { file: file.clone(), line: 1, column: 1 }, value: Value::Null };
-    Ok(if builder.documents.is_empty() { vec![nothing()] } else { builder.documents })
+    Ok(if builder.documents.is_empty() { vec![null_node()] } else { builder.documents })
 }
 
 struct Builder<'a> {
@@ -187,13 +187,13 @@ impl Builder<'_> {
     fn add(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxError> {
         let line = node.location.line;
         let bytes = node.text().map_or(0, str::len);
-        let mut taken = self.budget.take(Size { nodes: 1, bytes, depth: 0 });
+        let mut budget_result = self.budget.take(Size { nodes: 1, bytes, depth: 0 });
         if anchor != 0 {
             let size = Size::measure(&node);
-            taken = taken.and_then(|()| self.budget.take(size));
+            budget_result = budget_result.and_then(|()| self.budget.take(size));
             self.anchors.insert(anchor, (node.clone(), size));
         }
-        taken.map_err(|text| SyntaxError::new(line, text))?;
+        budget_result.map_err(|text| SyntaxError::new(line, text))?;
         self.insert_value(node, line)
     }
 

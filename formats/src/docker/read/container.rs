@@ -11,11 +11,11 @@ use std::time::Duration;
 
 pub(super) fn parse_spec(from: &mut Fields, before: &ContainerSpec) -> ContainerSpec {
     from.accept_only("Isolation", &["default"]);
-    let named = from.text("Image").unwrap_or_default();
+    let image_name = from.text("Image").unwrap_or_default();
     // A client that is not changing the image sends it back as it was shown, including the digest.
-    let (image, image_digest) = match named == before.pinned_image() {
+    let (image, image_digest) = match image_name == before.pinned_image() {
         true => (before.image.clone(), before.image_digest.clone()),
-        false => (named, None),
+        false => (image_name, None),
     };
     let mut subpaths = BTreeMap::new();
     let mounts = from.objects("Mounts", |from, _| mount(from, &before.mounts, &mut subpaths));
@@ -81,17 +81,20 @@ fn mount(from: &mut Fields, before: &[Mount], subpaths: &mut BTreeMap<String, St
     let target = from.text("Target").unwrap_or_default();
     let read_only = from.boolean("ReadOnly");
     // Docker's clients drop keys that they do not know.
-    let former = before.iter().find(|former| match former {
+    let previous = before.iter().find(|previous| match previous {
         Mount::Bind { source: known, .. } | Mount::Volume { source: known, .. } => *known == source,
         Mount::Tmpfs { .. } => false,
     });
-    let scope =
-        from.parse_with("Scope", crate::short::parse_scope).or(former.map(Mount::scope)).unwrap_or_default();
+    let scope = from
+        .parse_with("Scope", crate::short::parse_scope)
+        .or(previous.map(Mount::scope))
+        .unwrap_or_default();
     match from.text("Type").map(|kind| kind.to_ascii_lowercase()).as_deref() {
         None | Some("bind") => {
-            let named =
+            let parse_propagation =
                 |text: &str| Propagation::from_name(text).ok_or("expected rprivate, rslave or rshared");
-            let propagation = from.object("BindOptions", |from| from.parse_with("Propagation", named));
+            let propagation =
+                from.object("BindOptions", |from| from.parse_with("Propagation", parse_propagation));
             Some(Mount::Bind {
                 source,
                 target,
@@ -105,8 +108,9 @@ fn mount(from: &mut Fields, before: &[Mount], subpaths: &mut BTreeMap<String, St
                 subpaths.extend(from.text("Subpath").map(|path| (target.clone(), path)));
                 parse_volume_options(from)
             });
-            let former = before.iter().filter(|former| former.target() == target).find_map(Mount::upload);
-            let upload = former.filter(|(volume, _)| *volume == source).map(|(_, upload)| upload.clone());
+            let previous =
+                before.iter().filter(|previous| previous.target() == target).find_map(Mount::upload);
+            let upload = previous.filter(|(volume, _)| *volume == source).map(|(_, upload)| upload.clone());
             let digest = from.object("Upload", |from| from.text("Path").and(from.text("Digest")));
             if digest.is_some_and(|digest| upload.as_ref().is_none_or(|upload| upload.digest != digest)) {
                 from.reject("Upload", "only `rswarm up` and `rswarm stack deploy` upload files");
@@ -117,11 +121,11 @@ fn mount(from: &mut Fields, before: &[Mount], subpaths: &mut BTreeMap<String, St
             if !source.is_empty() || read_only {
                 from.reject("Type", "a tmpfs mount cannot have a source or be read-only");
             }
-            let former = before.iter().find_map(|former| match former {
+            let previous = before.iter().find_map(|previous| match previous {
                 Mount::Tmpfs { target: known, uid, gid, .. } if *known == target => Some((*uid, *gid)),
                 _ => None,
             });
-            let (uid, gid) = former.unwrap_or_default();
+            let (uid, gid) = previous.unwrap_or_default();
             let id = |from: &mut Fields, key: &str| from.number(key).unwrap_or(0);
             Some(from.object("TmpfsOptions", |from| Mount::Tmpfs {
                 target,
@@ -178,8 +182,8 @@ pub(super) fn parse_readiness(from: &mut Fields) -> Option<Readiness> {
 }
 
 fn parse_health_test(from: &mut Fields) -> HealthTest {
-    parse_test(&from.strings("Test")).unwrap_or_else(|why| {
-        from.reject("Test", why);
+    parse_test(&from.strings("Test")).unwrap_or_else(|reason| {
+        from.reject("Test", reason);
         HealthTest::Image
     })
 }

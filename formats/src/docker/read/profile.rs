@@ -136,7 +136,7 @@ types! {
 }
 
 fn parse_hook(from: &mut Fields) -> LifecycleHook {
-    let action = match parse_test(&from.strings("Action")).map_err(|why| from.reject("Action", why)) {
+    let action = match parse_test(&from.strings("Action")).map_err(|reason| from.reject("Action", reason)) {
         Ok(HealthTest::Probe(action)) => Some(action),
         _ => None,
     };
@@ -246,11 +246,11 @@ fn parse_userns(from: &mut Fields, key: &str) -> Userns {
 
 /// A line of `/etc/hosts`: an address and its names.
 fn parse_hosts_line(line: &str) -> Result<Vec<(String, IpAddr)>, String> {
-    let wrong = || format!("`{line}` is not ADDRESS NAME, for example 192.0.2.7 db");
-    let mut words = line.split_whitespace();
-    let address: IpAddr = words.next().and_then(parse_host_address).ok_or_else(wrong)?;
-    let names: Vec<_> = words.map(|name| (name.to_owned(), address)).collect();
-    if names.is_empty() { Err(wrong()) } else { Ok(names) }
+    let invalid = || format!("`{line}` is not ADDRESS NAME, for example 192.0.2.7 db");
+    let mut fields = line.split_whitespace();
+    let address: IpAddr = fields.next().and_then(parse_host_address).ok_or_else(invalid)?;
+    let names: Vec<_> = fields.map(|name| (name.to_owned(), address)).collect();
+    if names.is_empty() { Err(invalid()) } else { Ok(names) }
 }
 
 fn parse_ulimit(from: &mut Fields) -> (String, Ulimit) {

@@ -58,17 +58,17 @@ fn parse_scheduling(from: &mut Fields, key: &str) -> Option<Scheduling> {
 }
 
 fn parse_dependencies(from: &mut Fields, key: &str) -> Dependencies {
-    let all = [Condition::Started, Condition::Healthy, Condition::Completed];
-    let mut found = Dependencies::new();
-    for (service, word) in from.string_map(key) {
-        if let Some(condition) = all.into_iter().find(|condition| condition.word() == word) {
-            found.insert(service, condition);
+    let conditions = [Condition::Started, Condition::Healthy, Condition::Completed];
+    let mut dependencies = Dependencies::new();
+    for (service, condition_name) in from.string_map(key) {
+        if let Some(condition) = conditions.into_iter().find(|condition| condition.word() == condition_name) {
+            dependencies.insert(service, condition);
         } else {
-            let possible = all.map(Condition::word).join(" or ");
-            from.reject(key, format!("invalid value `{word}`; expected {possible}"));
+            let possible = conditions.map(Condition::word).join(" or ");
+            from.reject(key, format!("invalid value `{condition_name}`; expected {possible}"));
         }
     }
-    found
+    dependencies
 }
 
 fn parse_attachment(from: &mut Fields) -> Option<Joined> {
@@ -174,8 +174,8 @@ fn port(from: &mut Fields, index: usize, before: &[PortSpec]) -> PortSpec {
         (it.published, it.protocol) == (port.published, port.protocol)
             && (it.published.is_some() || it.target == port.target)
     };
-    let former = before.get(index).into_iter().chain(before).find(is_same).and_then(|it| it.host_ip);
-    port.host_ip = from.read_or_keep("HostIP", &former, |from, key| from.parse_with(key, str::parse));
+    let previous_ip = before.get(index).into_iter().chain(before).find(is_same).and_then(|it| it.host_ip);
+    port.host_ip = from.read_or_keep("HostIP", &previous_ip, |from, key| from.parse_with(key, str::parse));
     if port.target == 0 {
         from.reject("TargetPort", "required: the port in the container");
     }

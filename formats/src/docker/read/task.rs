@@ -19,13 +19,13 @@ pub(super) fn parse_spec(from: &mut Fields, before: &TaskSpec) -> TaskSpec {
     let main = before.containers.first().cloned().unwrap_or_else(|| ContainerSpec::new(""));
     let mut container = from.object("ContainerSpec", |from| container::parse_spec(from, &main));
     container.options.log = from.object("LogDriver", parse_log_driver);
-    let others = from.read_or_keep(
+    let sidecars = from.read_or_keep(
         "Sidecars",
         &before.containers.get(1..).unwrap_or_default().to_vec(),
         |from, key| from.objects(key, |from, _| Some(parse_other_container(from, before))),
     );
     TaskSpec {
-        containers: std::iter::once(container).chain(others).collect(),
+        containers: std::iter::once(container).chain(sidecars).collect(),
         resources: from.object("Resources", |from| parse_resources(from, &before.resources.bounds)),
         restart: from.object("RestartPolicy", |from| parse_restart_policy(from, &before.restart)),
         placement: from.object("Placement", |from| parse_placement(from, &before.placement)),
@@ -89,11 +89,11 @@ fn parse_resource_amounts(from: &mut Fields) -> Resources {
 }
 
 fn parse_generic_resources(from: &mut Fields) -> BTreeMap<String, u64> {
-    let one = |from: &mut Fields| {
+    let parse_resource = |from: &mut Fields| {
         let (kind, count) = (from.text("Kind"), from.number("Value").unwrap_or(0));
         Some((kind?, count))
     };
-    let all = from.objects("GenericResources", |from, _| {
+    let resources = from.objects("GenericResources", |from, _| {
         // Swarm stores such a request, but never schedules its tasks.
         if from.has("NamedResourceSpec") {
             from.reject(
@@ -102,9 +102,9 @@ fn parse_generic_resources(from: &mut Fields) -> BTreeMap<String, u64> {
             );
             from.skip(&["NamedResourceSpec"]);
         }
-        from.object("DiscreteResourceSpec", one)
+        from.object("DiscreteResourceSpec", parse_resource)
     });
-    all.into_iter().collect()
+    resources.into_iter().collect()
 }
 
 fn parse_bounds(from: &mut Fields, before: &Bounds) -> Bounds {
@@ -172,16 +172,20 @@ fn parse_placement(from: &mut Fields, before: &Placement) -> Placement {
 
 fn parse_affinities(from: &mut Fields, before: &[Affinity]) -> Vec<Affinity> {
     let rules = [("Affinities", AffinityRule::Together), ("AntiAffinities", AffinityRule::Apart)];
-    let of = |rule: AffinityRule| {
+    let previous_for = |rule: AffinityRule| {
         before.iter().filter(|affinity| affinity.rule == rule).cloned().collect::<Vec<_>>()
     };
-    let all = rules.map(|(key, rule)| {
-        from.read_or_keep(key, &of(rule), |from, key| {
+    let affinities = rules.map(|(key, rule)| {
+        from.read_or_keep(key, &previous_for(rule), |from, key| {
             from.parse_each(key, |text| Affinity::parse(rule, text))
         })
     });
     // Keep the previous order if the rules are unchanged: the JSON loses it, and reordering would restart all tasks.
-    if all == rules.map(|(_, rule)| of(rule)) { before.to_vec() } else { all.concat() }
+    if affinities == rules.map(|(_, rule)| previous_for(rule)) {
+        before.to_vec()
+    } else {
+        affinities.concat()
+    }
 }
 
 /// `before` is the previous preference at the same index. Docker clients send an empty object for a preference that

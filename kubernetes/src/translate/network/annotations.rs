@@ -69,9 +69,9 @@ pub(super) fn options(routes: &mut Routes<'_, '_>, ingress: &Object) -> Vec<Stri
                         && name != "auth-realm"
                         && !["", "false"].contains(&value) =>
             {
-                let why = "this may restrict access, and is not supported; remove it, or use ingress-nginx's \
+                let reason = "this may restrict access, and is not supported; remove it, or use ingress-nginx's \
                     `allowlist-source-range` or `auth-type: basic`";
-                routes.diagnostics.error(&field, why);
+                routes.diagnostics.error(&field, reason);
             }
             _ => routes.diagnostics.warn(&field, "has no effect: the built-in gateway serves all Ingresses"),
         }

@@ -59,15 +59,15 @@ pub fn translate<'a>(
     contents: &mut Vec<Content<'a>>,
     diagnostics: &mut Diagnostics,
 ) -> NetworkPlan {
-    let named = pods::NamedPods::new(context, diagnostics);
+    let named_pods = pods::NamedPods::new(context, diagnostics);
     for workload in workloads.iter_mut() {
-        workload.pods = pods::classes(context, &named, workload.object);
+        workload.pods = pods::classes(context, &named_pods, workload.object);
     }
     let backends = service::translate(context, workloads, diagnostics);
     let mut routes = routes::Routes { context, workloads, contents, diagnostics, backends };
     context.of_kind("Ingress").into_iter().for_each(|object| ingress::translate(&mut routes, object));
     context.of_kind("HTTPRoute").into_iter().for_each(|object| http_route::translate(&mut routes, object));
-    policy::translate(context, &named, workloads, diagnostics);
+    policy::translate(context, &named_pods, workloads, diagnostics);
     workloads.iter_mut().for_each(pods::finish);
     NetworkPlan::new(context, workloads)
 }

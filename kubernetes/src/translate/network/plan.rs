@@ -28,20 +28,23 @@ impl NetworkPlan {
     pub(super) fn new(context: &Context<'_>, workloads: &mut [Workload<'_>]) -> Self {
         for workload in workloads {
             let first = if is_on_host(workload) { HOST_NETWORK } else { DEFAULT_NETWORK };
-            let more =
+            let extra_networks =
                 workload.object.annotation(NETWORKS_ANNOTATION).unwrap_or_default().split(',').map(str::trim);
-            let more = more.filter(|name| !name.is_empty() && *name != first);
-            workload.service.networks = [first].into_iter().chain(more).map(joined).collect();
+            let extra_networks = extra_networks.filter(|name| !name.is_empty() && *name != first);
+            workload.service.networks = [first].into_iter().chain(extra_networks).map(joined).collect();
         }
         let stored = context
             .state
             .manifests()
             .filter(|it| it.namespace == context.namespace && it.kind == "NetworkPolicy");
-        let was = stored
+        let had_default_deny = stored
             .filter_map(|it| serde_json::from_str(&it.json).ok())
             .any(|it| is_default_deny(&Object(it)));
-        let is = context.of_kind("NetworkPolicy").into_iter().any(is_default_deny);
-        Self { namespace: context.namespace.to_owned(), isolation: (was != is).then_some(is) }
+        let has_default_deny = context.of_kind("NetworkPolicy").into_iter().any(is_default_deny);
+        Self {
+            namespace: context.namespace.to_owned(),
+            isolation: (had_default_deny != has_default_deny).then_some(has_default_deny),
+        }
     }
 
     /// Connects workloads to other namespaces, and returns the requests that must precede their deployment. An

@@ -36,7 +36,7 @@ pub(super) struct NamedPods {
 impl NamedPods {
     /// Reads the selectors of Services and policies, and rejects those that cannot be enforced.
     pub(super) fn new(context: &Context<'_>, diagnostics: &mut Diagnostics) -> Self {
-        let mut named = Self::default();
+        let mut named_pods = Self::default();
         let mut labels =
             Vec::from_iter(context.of_kind("Service").into_iter().map(|it| it.at("spec.selector")));
         for policy in context.of_kind("NetworkPolicy") {
@@ -44,7 +44,7 @@ impl NamedPods {
             for selector in peers.map(|peer| peer.at("podSelector")).chain([policy.at("spec.podSelector")]) {
                 labels.push(selector.at("matchLabels"));
                 for expression in selector.at("matchExpressions").list() {
-                    named.add(
+                    named_pods.add(
                         context,
                         &expression,
                         expression["key"].text(),
@@ -55,9 +55,9 @@ impl NamedPods {
             }
         }
         for (key, field) in labels.iter().flat_map(|it| it.map()) {
-            named.add(context, &field, key, std::slice::from_ref(field.value), diagnostics);
+            named_pods.add(context, &field, key, std::slice::from_ref(field.value), diagnostics);
         }
-        named
+        named_pods
     }
 
     fn add(
@@ -91,12 +91,14 @@ impl NamedPods {
 }
 
 /// The classes of an object's pods; empty if it is not a workload.
-pub(super) fn classes(context: &Context<'_>, named: &NamedPods, object: &Object) -> Vec<PodClass> {
+pub(super) fn classes(context: &Context<'_>, named_pods: &NamedPods, object: &Object) -> Vec<PodClass> {
     let Some(current) = object.pod_template() else { return Vec::new() };
     let (kind, name, hash) = (object.kind(), object.name(), template_hash(&current));
     let earlier = earlier_templates(context, object, &hash);
-    let own = named.by_workload.get(name).into_iter().flatten();
-    let ordinals = BTreeSet::from_iter(own.chain(&named.ordinals).filter(|_| kind == "StatefulSet").copied());
+    let workload_pods = named_pods.by_workload.get(name).into_iter().flatten();
+    let ordinals = BTreeSet::from_iter(
+        workload_pods.chain(&named_pods.ordinals).filter(|_| kind == "StatefulSet").copied(),
+    );
     let mut classes = Vec::new();
     for (hash, template) in earlier.iter().map(|(hash, it)| (hash, it)).chain([(&hash, current.value)]) {
         let containers =
@@ -129,13 +131,13 @@ pub(super) fn selectors(classes: &[PodClass], matches: impl Fn(&Value) -> bool) 
             (false, false) => Some(SlotSelector::In(exceptions)),
         }
     };
-    let found = Vec::from_iter(by_template(classes).map(|it| (it[0].template, slots(it))));
-    let is_uniform = found.windows(2).all(|pair| pair[0].1 == pair[1].1);
+    let template_slots = Vec::from_iter(by_template(classes).map(|it| (it[0].template, slots(it))));
+    let is_uniform = template_slots.windows(2).all(|pair| pair[0].1 == pair[1].1);
     let selector = |(template, slots): (u64, Option<SlotSelector>)| {
         let selector = TaskSelector { template: Some(template).filter(|_| !is_uniform), slots: slots? };
         Some(Some(selector).filter(|it| *it != TaskSelector::default()))
     };
-    found.into_iter().take(if is_uniform { 1 } else { usize::MAX }).filter_map(selector).collect()
+    template_slots.into_iter().take(if is_uniform { 1 } else { usize::MAX }).filter_map(selector).collect()
 }
 
 /// Gives a workload's service the allow list of its current template, and subsets for the pods that differ.
@@ -178,8 +180,9 @@ fn subsets(classes: &[PodClass], template: Option<u64>) -> Vec<TaskSubset> {
         }
     }
     let groups = groups.into_iter().map(|(rules, ordinals)| (rules, SlotSelector::In(ordinals)));
-    let all = groups.chain([(rest_of(classes), SlotSelector::All)]);
-    all.map(|(rules, slots)| TaskSubset { tasks: TaskSelector { template, slots }, ..rules.clone() })
+    let subsets = groups.chain([(rest_of(classes), SlotSelector::All)]);
+    subsets
+        .map(|(rules, slots)| TaskSubset { tasks: TaskSelector { template, slots }, ..rules.clone() })
         .collect()
 }
 

@@ -20,13 +20,13 @@ type Client = (String, Option<TaskSelector>);
 
 pub(super) fn translate(
     context: &Context<'_>,
-    named: &NamedPods,
+    named_pods: &NamedPods,
     workloads: &mut [Workload<'_>],
     diagnostics: &mut Diagnostics,
 ) {
     let policies = context.of_kind("NetworkPolicy");
     let objects = context.all().chain(context.foreign.iter().copied()).filter(|_| !policies.is_empty());
-    let candidates = Vec::from_iter(objects.map(|it| (it, pods::classes(context, named, it))));
+    let candidates = Vec::from_iter(objects.map(|it| (it, pods::classes(context, named_pods, it))));
     let exposed = workloads.iter().map(|it| &it.service.spec.endpoint).filter(|it| it.has_clients());
     let exposed = BTreeSet::from_iter(exposed.filter_map(|it| Some(it.frontend()?.name().to_owned())));
     for policy in policies {
@@ -69,10 +69,11 @@ fn allow<'a, 'b>(
     class: &mut PodClass,
     rules: &[(&'b Field<'a>, BTreeSet<Client>)],
 ) -> Result<(), &'b Field<'a>> {
-    let nobody = Allow { from: Allow::NOBODY.to_owned(), port: None, tasks: None };
+    let allow_nobody = Allow { from: Allow::NOBODY.to_owned(), port: None, tasks: None };
     // Errors do not stop a deletion, so the list must stay closed after one.
-    let mut allowed = BTreeSet::from_iter(std::mem::replace(&mut class.rules.allow, vec![nobody.clone()]));
-    allowed.insert(nobody);
+    let mut allowed =
+        BTreeSet::from_iter(std::mem::replace(&mut class.rules.allow, vec![allow_nobody.clone()]));
+    allowed.insert(allow_nobody);
     for (rule, clients) in rules {
         let ports = ports(rule, &class.pod);
         let entries = clients.iter().flat_map(|(from, tasks)| {
@@ -184,10 +185,10 @@ fn namespaces<'a>(context: &Context<'a>, selector: &'a Value) -> BTreeSet<&'a st
     };
     let stored = context.state.namespaces().map(|it| it.name.as_str());
     let declared = context.of_kind("Namespace").into_iter().map(Object::name);
-    let named = selector["matchLabels"][NAME_LABEL].as_str();
+    let selected_name = selector["matchLabels"][NAME_LABEL].as_str();
     stored
         .chain(declared)
-        .chain(named)
+        .chain(selected_name)
         .chain([DEFAULT_NAMESPACE, context.namespace])
         .filter(is_selected)
         .collect()

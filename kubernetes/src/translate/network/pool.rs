@@ -14,14 +14,14 @@ pub(super) fn former_backends<'a>(
 ) -> BTreeMap<&'a str, BTreeSet<usize>> {
     let was_used =
         |it: &&NamedEndpoint| it.ports().is_some_and(|ports| !ports.is_empty() || it.role().is_some());
-    let mut former = BTreeMap::<_, BTreeSet<_>>::new();
+    let mut backends = BTreeMap::<_, BTreeSet<_>>::new();
     for (index, workload) in workloads.iter().enumerate().filter(|(_, it)| has_endpoints(it)) {
-        let named = deployed(context, &workload.service.spec.name).into_iter().flat_map(|it| &it.named);
-        for endpoint in named.filter(was_used) {
-            former.entry(endpoint.name()).or_default().insert(index);
+        let endpoints = deployed(context, &workload.service.spec.name).into_iter().flat_map(|it| &it.named);
+        for endpoint in endpoints.filter(was_used) {
+            backends.entry(endpoint.name()).or_default().insert(index);
         }
     }
-    former
+    backends
 }
 
 /// Whether a Service is a pool already.
@@ -34,15 +34,17 @@ pub(super) fn create<'a>(
     service: &'a Object,
     workloads: &mut Vec<Workload<'a>>,
 ) -> Result<usize, InvalidEndpoint> {
-    let mut named = endpoint(service, |port| u16::try_from(port["port"].as_u64()?).ok())?;
-    named.set_role(PoolRole::Frontend);
+    let mut named_endpoint = endpoint(service, |port| u16::try_from(port["port"].as_u64()?).ok())?;
+    named_endpoint.set_role(PoolRole::Frontend);
     for workload in workloads.iter_mut() {
         let of_classes = workload.pods.iter_mut().flat_map(|it| &mut it.rules.named);
-        let all = of_classes.chain(&mut workload.service.spec.endpoint.named);
-        all.filter(|it| it.name() == named.name()).for_each(|it| it.set_role(PoolRole::Backend));
+        let endpoints = of_classes.chain(&mut workload.service.spec.endpoint.named);
+        endpoints
+            .filter(|it| it.name() == named_endpoint.name())
+            .for_each(|it| it.set_role(PoolRole::Backend));
     }
     let mut frontend = placeholder(service);
-    frontend.service.spec.endpoint.named.push(named);
+    frontend.service.spec.endpoint.named.push(named_endpoint);
     frontend.service.spec.endpoint.client_affinity = service.0["spec"]["sessionAffinity"] == "ClientIP";
     workloads.push(frontend);
     Ok(workloads.len() - 1)

@@ -28,9 +28,9 @@ impl<'a> Routes<'a, '_> {
     /// Routes an address to the Service that `backend` names. `port` is the name or number of one of its ports.
     pub fn add(&mut self, address: &str, backend: &Field<'a>, port: &Value, mut options: Vec<String>) {
         let (Backend { workload: index, target, targets }, app_protocol) =
-            self.find_backend(backend, port).unwrap_or_else(|why| {
+            self.find_backend(backend, port).unwrap_or_else(|reason| {
                 // Without the route, its requests would match a shorter path, and escape its restrictions.
-                self.diagnostics.warn(backend, format!("the route responds with 503 until {why}"));
+                self.diagnostics.warn(backend, format!("the route responds with 503 until {reason}"));
                 (self.unavailable_backend(backend.object), "")
             });
         if options.iter().all(|option| !option.starts_with("protocol=")) {
@@ -53,8 +53,8 @@ impl<'a> Routes<'a, '_> {
         // Gateways tell a workload's routes apart by their port.
         let differs = |at: usize, by_ordinal: bool| {
             let is_same = |(class, target): &(&PodClass, &u16)| class.rules.route_targets[at] == **target;
-            let all = Vec::from_iter(pods.iter().zip(&targets));
-            let mut templates = all.split_inclusive(|(class, _)| class.ordinal.is_none());
+            let pod_targets = Vec::from_iter(pods.iter().zip(&targets));
+            let mut templates = pod_targets.split_inclusive(|(class, _)| class.ordinal.is_none());
             templates.any(|it| it.iter().any(|it| !is_same(it)) && (!by_ordinal || it.iter().any(is_same)))
         };
         let shared = Vec::from_iter((0..routes.len()).filter(|at| routes[*at].port == target));
@@ -119,8 +119,8 @@ impl<'a> Routes<'a, '_> {
     pub fn add_certificate(&mut self, secret: &Field<'_>) {
         let labels = [(CERTIFICATE_LABEL.to_owned(), String::new())].into();
         if self.add_secret(secret.text(), &["tls.crt", "tls.key"], "certificate", labels).is_none() {
-            let why = "no such Secret has `tls.crt` and `tls.key`; `rswarm http enable` can obtain certificates instead";
-            self.diagnostics.warn(secret, why);
+            let reason = "no such Secret has `tls.crt` and `tls.key`; `rswarm http enable` can obtain certificates instead";
+            self.diagnostics.warn(secret, reason);
         }
     }
 

@@ -132,8 +132,8 @@ fn connect<'a>(
         selected.push(workloads.len());
         workloads.push(placeholder(service));
     }
-    let others = former.into_iter().filter(|_| is_pool).chain(namesake);
-    for index in BTreeSet::from_iter(others.chain(selected.iter().copied())) {
+    let extra_backends = former.into_iter().filter(|_| is_pool).chain(namesake);
+    for index in BTreeSet::from_iter(extra_backends.chain(selected.iter().copied())) {
         add_endpoint(service, &mut workloads[index], selected.contains(&index), diagnostics)?;
     }
     Ok(if is_pool { vec![pool::create(service, workloads)?] } else { serving })
@@ -169,8 +169,8 @@ pub(super) fn find_backend(
 fn host_port_target(port: &PortSpec, pod: &Value) -> u16 {
     let is_same =
         |it: &&Value| it["hostPort"].integer() == port.published && protocol(it) == Some(port.protocol);
-    let same = pod["spec"]["containers"][0]["ports"].items().iter().filter(is_same);
-    let targets = Vec::from_iter(same.filter_map(|it| it["containerPort"].integer::<u16>()));
+    let matching_ports = pod["spec"]["containers"][0]["ports"].items().iter().filter(is_same);
+    let targets = Vec::from_iter(matching_ports.filter_map(|it| it["containerPort"].integer::<u16>()));
     targets.first().copied().filter(|_| !targets.contains(&port.target)).unwrap_or(port.target)
 }
 
@@ -192,17 +192,18 @@ fn add_endpoint(
             newest = Some(&class.pod);
         }
     }
-    let named = if is_selected { endpoint(service, |port| target_port(port, newest?))? } else { unselected };
-    let lacks = |port: &Field<'_>| newest.is_some_and(|pod| target_port(port, pod).is_none());
-    let missing = Vec::from_iter(service.at("spec.ports").list().into_iter().filter(lacks));
-    for port in missing.iter().filter(|_| named.ports().is_some() && !is_idle(workload)) {
+    let named_endpoint =
+        if is_selected { endpoint(service, |port| target_port(port, newest?))? } else { unselected };
+    let is_unresolved = |port: &Field<'_>| newest.is_some_and(|pod| target_port(port, pod).is_none());
+    let missing = Vec::from_iter(service.at("spec.ports").list().into_iter().filter(is_unresolved));
+    for port in missing.iter().filter(|_| named_endpoint.ports().is_some() && !is_idle(workload)) {
         let key = workload.object.key();
         diagnostics
             .warn(&port.at("targetPort"), format!("{key} has no such port, so it refuses these connections"));
     }
     let spec = &mut workload.service.spec.endpoint;
     spec.client_affinity |= is_selected && service.0["spec"]["sessionAffinity"] == "ClientIP";
-    spec.named.push(named);
+    spec.named.push(named_endpoint);
     Ok(())
 }
 
@@ -302,8 +303,8 @@ pub(super) fn endpoint(
 fn publish(port: &Field<'_>, backend: &Backend, workload: &mut Workload<'_>, diagnostics: &mut Diagnostics) {
     let Some(protocol) = protocol(port) else { return };
     let is_balancer = port.object.0["spec"]["type"] == "LoadBalancer";
-    let own = port["port"].integer::<u16>().filter(|_| is_balancer);
-    if matches!((own, protocol), (Some(80 | 443), Protocol::Tcp)) {
+    let balancer_port = port["port"].integer::<u16>().filter(|_| is_balancer);
+    if matches!((balancer_port, protocol), (Some(80 | 443), Protocol::Tcp)) {
         diagnostics.warn(
             port,
             "every node publishes this port, so Ingresses and other HTTP routes are not served on it",
@@ -311,7 +312,7 @@ fn publish(port: &Field<'_>, backend: &Backend, workload: &mut Workload<'_>, dia
     }
     let node_port = port["nodePort"].integer::<u16>().filter(|number| *number != 0);
     let ports = &mut workload.service.spec.endpoint.ports;
-    for published in [own.or(node_port), node_port.or(own)] {
+    for published in [balancer_port.or(node_port), node_port.or(balancer_port)] {
         let spec = PortSpec {
             protocol,
             target: backend.target,
@@ -360,13 +361,15 @@ fn check(context: &Context<'_>, service: &Object, diagnostics: &mut Diagnostics)
     // Clients write back the address that they have read.
     let address = spec["clusterIP"].text();
     let is_allocated = || {
-        let own = context.state.services().filter(|it| namespace_of(&it.spec.name) == context.namespace);
-        own.filter_map(|it| it.endpoint.named_vips.get(service.name()))
+        let namespace_services =
+            context.state.services().filter(|it| namespace_of(&it.spec.name) == context.namespace);
+        namespace_services
+            .filter_map(|it| it.endpoint.named_vips.get(service.name()))
             .flatten()
             .any(|(_, vip)| vip.to_string() == address)
     };
     let timeout = spec["sessionAffinityConfig"]["clientIP"]["timeoutSeconds"].integer::<u32>();
-    for (key, is_ignored, why) in [
+    for (key, is_ignored, reason) in [
         (
             "clusterIP",
             !["", "None"].contains(&address) && !is_allocated(),
@@ -396,7 +399,7 @@ fn check(context: &Context<'_>, service: &Object, diagnostics: &mut Diagnostics)
         ),
     ] {
         if is_ignored {
-            diagnostics.warn(&spec.at(key), format!("has no effect: {why}"));
+            diagnostics.warn(&spec.at(key), format!("has no effect: {reason}"));
         }
     }
 }

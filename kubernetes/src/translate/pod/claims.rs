@@ -124,9 +124,12 @@ fn nfs_spec(storage: &Value) -> VolumeSpec {
     if !options.iter().any(|it| it.contains("vers=")) {
         options.push("nfsvers=4".into());
     }
-    let all =
+    let driver_options =
         [("type", "nfs".into()), ("device", format!(":{}", nfs["path"].text())), ("o", options.join(","))];
-    VolumeSpec { options: all.map(|(key, value)| (key.to_owned(), value)).into(), ..VolumeSpec::default() }
+    VolumeSpec {
+        options: driver_options.map(|(key, value)| (key.to_owned(), value)).into(),
+        ..VolumeSpec::default()
+    }
 }
 
 /// Mounts `storage`: a pod's volume, a PersistentVolume's spec, or null for a plain volume. `name` is empty for the first.

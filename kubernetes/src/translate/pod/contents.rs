@@ -26,7 +26,7 @@ pub fn content_name(object: &str, key: &str) -> String {
 
 /// The contents of the namespace's ConfigMaps and Secrets.
 pub fn contents<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> Vec<Content<'a>> {
-    let mut all = Vec::new();
+    let mut contents = Vec::new();
     for (source, kind) in [("ConfigMap", ContentKind::Config), ("Secret", ContentKind::Secret)] {
         for object in context.of_kind(source).into_iter().filter(|it| !is_helm_record(it)) {
             if object.0["type"] == "kubernetes.io/service-account-token" {
@@ -41,7 +41,7 @@ pub fn contents<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> Vec
                             .error(&value, format!("exceeds {} bytes; use a volume", kind.max_bytes()));
                     }
                     Ok(bytes) => {
-                        all.push(Content {
+                        contents.push(Content {
                             object,
                             kind,
                             name: content_name(object.name(), key),
@@ -53,8 +53,8 @@ pub fn contents<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> Vec
             }
         }
     }
-    all.extend(credentials(context, diagnostics).into_values());
-    all
+    contents.extend(credentials(context, diagnostics).into_values());
+    contents
 }
 
 fn is_helm_record(object: &Object) -> bool {
@@ -74,7 +74,7 @@ fn credentials<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> BTre
         }
         names.insert(name);
     }
-    let (mut all, kind) = (BTreeMap::new(), ContentKind::Credential);
+    let (mut credentials, kind) = (BTreeMap::new(), ContentKind::Credential);
     for object in names.into_iter().filter_map(|name| context.get("Secret", name)) {
         let data = object.at("data");
         let parse =
@@ -95,7 +95,7 @@ fn credentials<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> BTre
             let new =
                 Content { object, kind, name: name.clone(), labels: Labels::new(), bytes: bytes.clone() };
             if stored.is_some_and(|it| it.declaration.is_none())
-                || all.entry(name.clone()).or_insert(new).bytes != bytes
+                || credentials.entry(name.clone()).or_insert(new).bytes != bytes
             {
                 diagnostics.warn(
                     &data,
@@ -104,7 +104,7 @@ fn credentials<'a>(context: &Context<'a>, diagnostics: &mut Diagnostics) -> BTre
             }
         }
     }
-    all
+    credentials
 }
 
 fn registry_host(address: &str) -> &str {

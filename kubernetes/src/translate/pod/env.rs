@@ -28,8 +28,8 @@ impl Pod<'_> {
         }
         for entry in from.at("envFrom").list() {
             let Some((source, _)) = self.find_either(&entry, ["configMapRef", "secretRef"]) else { continue };
-            let mut all = keys(source).filter(|key| source.0["data"].get(key).is_some());
-            all.try_for_each(|key| {
+            let mut data_keys = keys(source).filter(|key| source.0["data"].get(key).is_some());
+            data_keys.try_for_each(|key| {
                 self.add_key(&format!("{}{key}", entry["prefix"].text()), source, key, container)
             });
         }
@@ -114,11 +114,12 @@ impl Pod<'_> {
         }
     }
 
-    fn resource_value(&mut self, reference: &Field<'_>, own: &Field<'_>) -> Option<u64> {
-        let mut all = ["containers", "initContainers"].into_iter().flat_map(|it| self.spec.value[it].items());
+    fn resource_value(&mut self, reference: &Field<'_>, current_container: &Field<'_>) -> Option<u64> {
+        let mut containers =
+            ["containers", "initContainers"].into_iter().flat_map(|it| self.spec.value[it].items());
         let container = match reference["containerName"].text() {
-            "" => Some(own.value),
-            name => all.find(|it| it["name"] == name),
+            "" => Some(current_container.value),
+            name => containers.find(|it| it["name"] == name),
         };
         let (Some(container), Some((side @ ("limits" | "requests"), name))) =
             (container, reference["resource"].text().split_once('.'))
@@ -146,8 +147,9 @@ impl<'a> Pod<'a> {
         parent: &Field<'f>,
         fields: [&str; 2],
     ) -> Option<(&'a Object, Field<'f>)> {
-        let mut both = ["ConfigMap", "Secret"].into_iter().zip(fields);
-        let (kind, reference) = both.find_map(|(kind, name)| Some((kind, parent.at(name).present()?)))?;
+        let mut candidates = ["ConfigMap", "Secret"].into_iter().zip(fields);
+        let (kind, reference) =
+            candidates.find_map(|(kind, name)| Some((kind, parent.at(name).present()?)))?;
         Some((self.find_source(kind, &reference)?, reference))
     }
 }
@@ -194,9 +196,9 @@ fn add_downward(name: &str, (text, field): DownwardValue, container: &mut Contai
 /// Docker link variables for a Service. They contain its name, since its address is allocated later.
 fn service_links(service: &Object) -> Vec<EnvVar> {
     let upper = |name: &str| name.to_ascii_uppercase().replace('-', "_");
-    let (host, spec, mut all) = (service.name(), &service.0["spec"], Vec::new());
+    let (host, spec, mut variables) = (service.name(), &service.0["spec"], Vec::new());
     let mut add = |suffix: &str, value: &str| {
-        all.push(EnvVar { name: upper(&format!("{host}_{suffix}")), value: value.into() })
+        variables.push(EnvVar { name: upper(&format!("{host}_{suffix}")), value: value.into() })
     };
     let has_address = spec["clusterIP"] != "None" && spec["type"] != "ExternalName";
     for (index, port) in spec["ports"].items().iter().enumerate().filter(|_| has_address) {
@@ -214,5 +216,5 @@ fn service_links(service: &Object) -> Vec<EnvVar> {
             add(&format!("PORT_{number}_{protocol}{suffix}"), value);
         }
     }
-    all
+    variables
 }

@@ -70,8 +70,8 @@ impl Pod<'_> {
             return None;
         };
         let request = handler.at(kind);
-        let named = container["ports"].items().iter().find(|it| it["name"] == request["port"]);
-        let number = named.map_or(&request["port"], |it| &it["containerPort"]);
+        let named_port = container["ports"].items().iter().find(|it| it["name"] == request["port"]);
+        let number = named_port.map_or(&request["port"], |it| &it["containerPort"]);
         let Some(port) = number.integer::<u16>().or(number.text().parse().ok()) else {
             self.diagnostics
                 .error(&request.at("port"), "must be a number, or the name of one of the container's ports");

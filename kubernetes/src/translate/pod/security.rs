@@ -8,10 +8,10 @@ use rswarm_formats::short::normalize_capability;
 
 impl Pod<'_> {
     pub(super) fn set_security(&mut self, from: &Field<'_>, container: &mut ContainerSpec) {
-        let (own, shared) = (from.at("securityContext"), self.spec.at("securityContext"));
-        let setting = |name| own.at(name).present().unwrap_or_else(|| shared.at(name));
+        let (container_context, shared) = (from.at("securityContext"), self.spec.at("securityContext"));
+        let setting = |name| container_context.at(name).present().unwrap_or_else(|| shared.at(name));
         container.user = self.parse_id(&setting("runAsUser")).map(|id| id.to_string());
-        container.read_only = own["readOnlyRootFilesystem"].is_true();
+        container.read_only = container_context["readOnlyRootFilesystem"].is_true();
         let options = &mut container.options;
         options.run_as_group = self.parse_id(&setting("runAsGroup"));
         options.run_as_non_root = setting("runAsNonRoot").is_true();
@@ -23,16 +23,22 @@ impl Pod<'_> {
             self.diagnostics
                 .error(&shared.at("supplementalGroupsPolicy"), "`Strict` needs runAsGroup; set it");
         }
-        options.privileged = own["privileged"].is_true();
-        options.new_privileges = own["allowPrivilegeEscalation"].is_true();
+        options.privileged = container_context["privileged"].is_true();
+        options.new_privileges = container_context["allowPrivilegeEscalation"].is_true();
         [options.cap_add, options.cap_drop] = ["add", "drop"].map(|list| {
-            own["capabilities"][list].items().iter().map(|it| normalize_capability(it.text())).collect()
+            container_context["capabilities"][list]
+                .items()
+                .iter()
+                .map(|it| normalize_capability(it.text()))
+                .collect()
         });
         let sysctls = shared["sysctls"].items().iter();
         options.sysctls = sysctls.map(|it| (it["name"].text().into(), it["value"].text().into())).collect();
-        if own["procMount"] == "Unmasked" {
-            self.diagnostics
-                .warn(&own.at("procMount"), "/proc stays masked unless the container is privileged");
+        if container_context["procMount"] == "Unmasked" {
+            self.diagnostics.warn(
+                &container_context.at("procMount"),
+                "/proc stays masked unless the container is privileged",
+            );
         }
         let selinux = setting("seLinuxOptions");
         if selinux.entries().next().is_some() && !matches!(selinux["type"].text(), "spc_t" | "unconfined_t") {
@@ -79,9 +85,9 @@ impl Pod<'_> {
             ("Unconfined" | "unconfined", _) => RuntimeOptions::UNCONFINED.into(),
             ("Localhost" | "localhost", name) if !name.is_empty() => name.into(),
             _ => {
-                let place = if field.is_null() { &annotation } else { field };
+                let source_field = if field.is_null() { &annotation } else { field };
                 self.diagnostics.error(
-                    place,
+                    source_field,
                     "expected the runtime's default, unconfined, or a named profile of the node",
                 );
                 String::new()

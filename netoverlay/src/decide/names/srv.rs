@@ -36,9 +36,9 @@ pub(super) fn hostnames(table: &Table) -> Hostnames<'_> {
 
 pub(super) fn of_virtual_ip(service: &Service, name: &str, ports: &PortMap) -> Vec<SrvRecord> {
     let target = format!("{name}.{}.svc.cluster.local.", split_namespace(&service.name).0);
-    let named = service.srv.get(name).into_iter().flatten().map(|(label, port)| (label.clone(), *port));
-    let all = named.chain(ports.keys().map(|(_, port)| (String::new(), *port)));
-    all.map(|(label, port)| SrvRecord { label, port, target: target.clone() }).collect()
+    let named_ports = service.srv.get(name).into_iter().flatten().map(|(label, port)| (label.clone(), *port));
+    let all_ports = named_ports.chain(ports.keys().map(|(_, port)| (String::new(), *port)));
+    all_ports.map(|(label, port)| SrvRecord { label, port, target: target.clone() }).collect()
 }
 
 impl NetworkNames {
@@ -97,18 +97,22 @@ impl NameTable {
                 Some(lists).filter(|it| !it.is_empty())
             })
         })?;
-        let all = lists.iter().flat_map(|it| it.iter());
-        let matching = all.filter(|it| label.as_ref().is_none_or(|label| *label == it.label));
-        let mut found = Vec::from_iter(BTreeSet::from_iter(matching.map(|it| (it.target.as_str(), it.port))));
-        let code =
-            if found.is_empty() && label.is_some() { ResponseCode::NXDomain } else { ResponseCode::NoError };
-        let by = rotation.checked_rem(found.len()).unwrap_or(0);
-        found.rotate_left(by);
+        let candidates = lists.iter().flat_map(|it| it.iter());
+        let matching = candidates.filter(|it| label.as_ref().is_none_or(|label| *label == it.label));
+        let mut targets =
+            Vec::from_iter(BTreeSet::from_iter(matching.map(|it| (it.target.as_str(), it.port))));
+        let code = if targets.is_empty() && label.is_some() {
+            ResponseCode::NXDomain
+        } else {
+            ResponseCode::NoError
+        };
+        let offset = rotation.checked_rem(targets.len()).unwrap_or(0);
+        targets.rotate_left(offset);
         let record = |(target, port): (&str, u16)| {
             let data = RData::SRV(SRV::new(0, 100, port, Name::from_ascii(target).ok()?));
             Some(Record::from_rdata(query.clone(), TTL, data))
         };
-        Some((code, found.into_iter().take(RECORDS_MAX).filter_map(record).collect()))
+        Some((code, targets.into_iter().take(RECORDS_MAX).filter_map(record).collect()))
     }
 }
 

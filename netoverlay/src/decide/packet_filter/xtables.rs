@@ -6,18 +6,18 @@ use super::{Packet, packet::SOURCE_PORT};
 /// Whether the extension matches the packet; `None` if that is not known.
 pub(super) fn matches(name: &str, revision: u32, info: &[u8], packet: &Packet) -> Option<bool> {
     let byte = |at: usize| info.get(at).copied();
-    let word = |at: usize| Some(u16::from_ne_bytes([byte(at)?, byte(at + 1)?]));
+    let read_u16 = |at: usize| Some(u16::from_ne_bytes([byte(at)?, byte(at + 1)?]));
     let ports = |inverted: u8| {
-        let source = (word(0)?..=word(2)?).contains(&SOURCE_PORT) != (inverted & 1 != 0);
-        let destination = (word(4)?..=word(6)?).contains(&packet.port) != (inverted & 2 != 0);
+        let source = (read_u16(0)?..=read_u16(2)?).contains(&SOURCE_PORT) != (inverted & 1 != 0);
+        let destination = (read_u16(4)?..=read_u16(6)?).contains(&packet.port) != (inverted & 2 != 0);
         Some(source && destination)
     };
     match (name, revision) {
         ("comment", _) => Some(true),
         ("state", 0) => Some(u32::from_ne_bytes(*info.first_chunk()?) & packet.state() != 0),
         // Supported only if the match tests nothing but the connection state.
-        ("conntrack", 2 | 3) if word(146)? & 0x1fff == 1 => {
-            Some((u32::from(word(150)?) & packet.state() != 0) != (word(148)? & 1 != 0))
+        ("conntrack", 2 | 3) if read_u16(146)? & 0x1fff == 1 => {
+            Some((u32::from(read_u16(150)?) & packet.state() != 0) != (read_u16(148)? & 1 != 0))
         }
         ("udp", 0) => ports(byte(8)?),
         // Supported only if the match tests no TCP option.
@@ -34,7 +34,7 @@ pub(super) fn matches(name: &str, revision: u32, info: &[u8], packet: &Packet) -
             let (mut index, mut found) = (0, false);
             while index < usize::from(byte(1)?) {
                 let last = index + usize::from(byte(32 + index)? != 0);
-                let range = word(2 + 2 * index)?..=word(2 + 2 * last)?;
+                let range = read_u16(2 + 2 * index)?..=read_u16(2 + 2 * last)?;
                 found |= tested.iter().any(|port| range.contains(port));
                 index = last + 1;
             }

@@ -165,18 +165,18 @@ impl Links {
     }
 
     /// Creates the veth pair unless it already exists; a link of that name with another peer is replaced.
-    /// `there` holds the links of the peer's namespace. Returns whether the pair was created.
-    pub async fn ensure_veth(&self, name: &str, mtu: u32, peer: &str, there: &Links) -> Result<bool> {
-        if let (Some(here), Some(other)) = (self.find(name).await?, there.find(peer).await?)
-            && (here.peer, other.peer) == (Some(other.index), Some(here.index))
+    /// `peer_links` holds the links of the peer's namespace. Returns whether the pair was created.
+    pub async fn ensure_veth(&self, name: &str, mtu: u32, peer: &str, peer_links: &Links) -> Result<bool> {
+        if let (Some(local), Some(other)) = (self.find(name).await?, peer_links.find(peer).await?)
+            && (local.peer, other.peer) == (Some(other.index), Some(local.index))
         {
             self.ensure_mtu(name, mtu).await?;
-            there.ensure_mtu(peer, mtu).await?;
+            peer_links.ensure_mtu(peer, mtu).await?;
             return Ok(false);
         }
         self.delete(name).await?;
-        there.delete(peer).await?;
-        self.create_veth(name, mtu, peer, &there.netns).await?;
+        peer_links.delete(peer).await?;
+        self.create_veth(name, mtu, peer, &peer_links.netns).await?;
         Ok(true)
     }
 
@@ -398,9 +398,9 @@ impl Links {
 /// The source address of the default route in the calling thread's namespace.
 pub(crate) fn default_source_address(is_ipv4: bool) -> io::Result<IpAddr> {
     // These are documentation addresses. Nothing is sent: the kernel only does a route lookup.
-    let (here, there) = if is_ipv4 { ("0.0.0.0:0", "192.0.2.1:9") } else { ("[::]:0", "[2001:db8::1]:9") };
-    let socket = UdpSocket::bind(here)?;
-    socket.connect(there)?;
+    let (local, remote) = if is_ipv4 { ("0.0.0.0:0", "192.0.2.1:9") } else { ("[::]:0", "[2001:db8::1]:9") };
+    let socket = UdpSocket::bind(local)?;
+    socket.connect(remote)?;
     Ok(socket.local_addr()?.ip())
 }
 

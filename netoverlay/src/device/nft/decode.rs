@@ -31,31 +31,31 @@ impl Nft {
         let mut all = Vec::new();
         for family in FAMILIES {
             let mut tables: Vec<Table> = Vec::new();
-            self.socket.dump(&request(GET_TABLE, family, "list tables"), |found| {
-                if u32_attribute(found, TABLE_FLAGS).unwrap_or(0) & TABLE_DORMANT == 0 {
-                    let name = string_attribute(found, TABLE_NAME);
+            self.socket.dump(&request(GET_TABLE, family, "list tables"), |message| {
+                if u32_attribute(message, TABLE_FLAGS).unwrap_or(0) & TABLE_DORMANT == 0 {
+                    let name = string_attribute(message, TABLE_NAME);
                     tables.push(Table { family: family.to_string(), name, ..Table::default() });
                 }
             })?;
-            self.socket.dump(&request(GET_CHAIN, family, "list chains"), |found| {
+            self.socket.dump(&request(GET_CHAIN, family, "list chains"), |message| {
                 let chain = Chain {
-                    hook: attribute(found, CHAIN_HOOK).and_then(|hook| u32_attribute(hook, HOOK_NUMBER)),
-                    is_nat: string_attribute(found, CHAIN_TYPE) == "nat",
-                    drops_by_default: u32_attribute(found, CHAIN_POLICY) == Some(0),
+                    hook: attribute(message, CHAIN_HOOK).and_then(|hook| u32_attribute(hook, HOOK_NUMBER)),
+                    is_nat: string_attribute(message, CHAIN_TYPE) == "nat",
+                    drops_by_default: u32_attribute(message, CHAIN_POLICY) == Some(0),
                     rules: Vec::new(),
                 };
-                let table = string_attribute(found, CHAIN_TABLE);
+                let table = string_attribute(message, CHAIN_TABLE);
                 if let Some(table) = tables.iter_mut().find(|other| other.name == table) {
-                    table.chains.insert(string_attribute(found, CHAIN_NAME), chain);
+                    table.chains.insert(string_attribute(message, CHAIN_NAME), chain);
                 }
             })?;
-            self.socket.dump(&request(GET_RULE, family, "list rules"), |found| {
-                let table = string_attribute(found, RULE_TABLE);
+            self.socket.dump(&request(GET_RULE, family, "list rules"), |message| {
+                let table = string_attribute(message, RULE_TABLE);
                 let table = tables.iter_mut().find(|other| other.name == table);
                 if let Some(chain) =
-                    table.and_then(|table| table.chains.get_mut(&string_attribute(found, RULE_CHAIN)))
+                    table.and_then(|table| table.chains.get_mut(&string_attribute(message, RULE_CHAIN)))
                 {
-                    chain.rules.push(decode_rule(attribute(found, RULE_EXPRESSIONS).unwrap_or_default()));
+                    chain.rules.push(decode_rule(attribute(message, RULE_EXPRESSIONS).unwrap_or_default()));
                 }
             })?;
             all.extend(tables);
@@ -66,23 +66,23 @@ impl Nft {
     /// Reads the sets of each table into `tables`, skipping sets that cannot be interpreted.
     pub fn read_sets(&self, tables: &mut [Table]) -> Result<()> {
         for family in FAMILIES {
-            let mut listed = Vec::new();
-            self.socket.dump(&request(GET_SET, family, "list sets"), |found| {
-                listed.push((
-                    string_attribute(found, SET_TABLE),
-                    string_attribute(found, SET_NAME),
-                    u32_attribute(found, SET_FLAGS),
+            let mut listed_sets = Vec::new();
+            self.socket.dump(&request(GET_SET, family, "list sets"), |payload| {
+                listed_sets.push((
+                    string_attribute(payload, SET_TABLE),
+                    string_attribute(payload, SET_NAME),
+                    u32_attribute(payload, SET_FLAGS),
                 ));
             })?;
-            for (table, name, flags) in listed {
+            for (table, name, flags) in listed_sets {
                 let is_its = |other: &&mut Table| other.name == table && other.family == family.to_string();
                 let Some(owner) = tables.iter_mut().find(is_its) else { continue };
                 let mut set =
                     Set { has_intervals: flags.unwrap_or(0) & SET_INTERVAL != 0, elements: Vec::new() };
                 let mut is_complete = true;
-                let dumped = self.socket.dump(&elements_request(family, &table, &name), |found| {
-                    for (_, found) in attributes(attribute(found, ELEMENTS_LIST).unwrap_or_default()) {
-                        match decode_element(found).filter(|_| set.elements.len() < ELEMENTS_MAX) {
+                let dumped = self.socket.dump(&elements_request(family, &table, &name), |payload| {
+                    for (_, payload) in attributes(attribute(payload, ELEMENTS_LIST).unwrap_or_default()) {
+                        match decode_element(payload).filter(|_| set.elements.len() < ELEMENTS_MAX) {
                             Some(element) => set.elements.push(element),
                             None => is_complete = false,
                         }
@@ -171,11 +171,12 @@ fn decode_verdict(data: &[u8]) -> Option<Verdict> {
 
 /// Decodes a set element. Returns `None` for a catch-all element, which has no key, and for a range of concatenated
 /// keys.
-fn decode_element(found: &[u8]) -> Option<Element> {
+fn decode_element(payload: &[u8]) -> Option<Element> {
     const KEY_END: u16 = 10;
-    let key = attribute(attribute(found, 1)?, 1).filter(|_| attribute(found, KEY_END).is_none())?.to_vec();
-    let ends_interval = u32_attribute(found, 3).unwrap_or(0) & 1 != 0;
-    Some(Element { key, ends_interval, verdict: attribute(found, 2).and_then(decode_verdict) })
+    let key =
+        attribute(attribute(payload, 1)?, 1).filter(|_| attribute(payload, KEY_END).is_none())?.to_vec();
+    let ends_interval = u32_attribute(payload, 3).unwrap_or(0) & 1 != 0;
+    Some(Element { key, ends_interval, verdict: attribute(payload, 2).and_then(decode_verdict) })
 }
 
 fn string_attribute(bytes: &[u8], kind: u16) -> String {

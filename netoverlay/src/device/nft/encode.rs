@@ -581,9 +581,9 @@ fn write_pick(w: &mut Writer, family: Family, pick: TargetSelection, modulus: u3
     }
 }
 
-fn write_reject(w: &mut Writer, family: Family, refusal: RejectWith) {
+fn write_reject(w: &mut Writer, family: Family, reject_with: RejectWith) {
     // Reject types: 0 is family-specific ICMP, 1 is a TCP reset, and 2 is ICMPX, which has its own codes.
-    let (kind, code) = match (refusal, family) {
+    let (kind, code) = match (reject_with, family) {
         (RejectWith::TcpReset, _) => (1, 0),
         (RejectWith::PortUnreachable, Family::Ip) => (0, 3),
         (RejectWith::PortUnreachable, Family::Ip6) => (0, 4),

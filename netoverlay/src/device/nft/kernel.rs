@@ -53,7 +53,7 @@ impl Nft {
     /// Like [`Nft::replace`] for one table, but does nothing if the last replacement was identical. Returns whether
     /// anything was sent. Later changes by other programs are not detected.
     pub fn ensure_table(&self, table: &Table) -> Result<bool> {
-        if self.userdata(table.family, &table.name)?.is_some_and(|found| found == fingerprint(table)) {
+        if self.userdata(table.family, &table.name)?.is_some_and(|existing| existing == fingerprint(table)) {
             return Ok(false);
         }
         let mut transaction = Transaction::begin();
@@ -98,34 +98,34 @@ impl Nft {
 
     /// The size of the packet filter.
     pub fn size(&self) -> Result<FilterSize> {
-        let mut holds = FilterSize { tables: self.tables()?.len(), ..FilterSize::default() };
+        let mut size = FilterSize { tables: self.tables()?.len(), ..FilterSize::default() };
         for family in [Family::Inet, Family::Ip, Family::Ip6] {
-            self.socket.dump(&request(GET_CHAIN, family, "list chains"), |_| holds.chains += 1)?;
-            self.socket.dump(&request(GET_RULE, family, "list rules"), |_| holds.rules += 1)?;
+            self.socket.dump(&request(GET_CHAIN, family, "list chains"), |_| size.chains += 1)?;
+            self.socket.dump(&request(GET_RULE, family, "list rules"), |_| size.rules += 1)?;
             let mut sets = Vec::new();
-            self.socket.dump(&request(GET_SET, family, "list sets"), |found| {
-                let name = |kind| attribute(found, kind).map(parse_string).unwrap_or_default();
+            self.socket.dump(&request(GET_SET, family, "list sets"), |message| {
+                let name = |kind| attribute(message, kind).map(parse_string).unwrap_or_default();
                 sets.push((name(SET_TABLE), name(SET_NAME)));
             })?;
-            holds.sets += sets.len();
+            size.sets += sets.len();
             for (table, set) in sets {
-                self.socket.dump(&elements_request(family, &table, &set), |found| {
-                    let list = attribute(found, ELEMENTS_LIST).unwrap_or_default();
-                    holds.elements += attributes(list).count();
+                self.socket.dump(&elements_request(family, &table, &set), |message| {
+                    let list = attribute(message, ELEMENTS_LIST).unwrap_or_default();
+                    size.elements += attributes(list).count();
                 })?;
             }
         }
-        Ok(holds)
+        Ok(size)
     }
 
     fn userdata(&self, family: Family, table: &str) -> Result<Option<Vec<u8>>> {
-        let mut found = None;
+        let mut userdata = None;
         self.socket.dump(&request(GET_TABLE, family, "list tables"), |attributes| {
             if attribute(attributes, TABLE_NAME).is_some_and(|name| parse_string(name) == table) {
-                found = Some(attribute(attributes, TABLE_USERDATA).unwrap_or_default().to_vec());
+                userdata = Some(attribute(attributes, TABLE_USERDATA).unwrap_or_default().to_vec());
             }
         })?;
-        Ok(found)
+        Ok(userdata)
     }
 }
 

@@ -70,8 +70,9 @@ impl Reconciler {
     /// A container's attachment to the `number`-th of its networks.
     pub(super) fn attachment(&self, networks: &[(NetworkId, Ipv4Addr)], number: usize) -> Attachment {
         // A network that is missing from a cached table keeps any default route that it has.
-        let has_egress =
-            |(id, _): &(NetworkId, Ipv4Addr)| self.desired.network(*id).is_none_or(|its| !its.internal);
+        let has_egress = |(id, _): &(NetworkId, Ipv4Addr)| {
+            self.desired.network(*id).is_none_or(|network| !network.internal)
+        };
         let default = networks.iter().position(has_egress).unwrap_or(0);
         self.networks.set_default_route(networks[number], networks[default]);
         Attachment {
@@ -98,10 +99,11 @@ impl Reconciler {
         }
         // Take the address from any exited container that still has it, so that only the new container responds.
         let attached = self.sandboxes.iter().map(|(other, attached)| (other, &attached.networks));
-        let others = attached.chain(&self.retired).filter(|(other, _)| **other != name);
-        let former = others.filter(|(_, addresses)| addresses.iter().any(|entry| networks.contains(entry)));
-        for former in former.map(|(other, _)| other.clone()).collect::<BTreeSet<_>>() {
-            self.remove_sandbox(&former).await?;
+        let other_sandboxes = attached.chain(&self.retired).filter(|(other, _)| **other != name);
+        let conflicting =
+            other_sandboxes.filter(|(_, addresses)| addresses.iter().any(|entry| networks.contains(entry)));
+        for conflicting in conflicting.map(|(other, _)| other.clone()).collect::<BTreeSet<_>>() {
+            self.remove_sandbox(&conflicting).await?;
         }
         self.retired.remove(&name);
         let pin = sandbox_netns_path(&self.run_dir, &name);
@@ -127,15 +129,15 @@ impl Reconciler {
         let (dns_ready, served) = oneshot::channel();
         let before = self.sandboxes.remove(&name);
         let (stop, container) = (dns.clone(), name.clone());
-        let opening = self.tracker.spawn(async move {
+        let dns_startup = self.tracker.spawn(async move {
             if let Some(before) = before {
                 before.dns.cancel();
                 // Wait for the old DNS server's startup, or its sockets would replace the new sockets.
                 let _ = before.dns_startup.await;
             }
             let open = async {
-                let left = resolver.inherited_sockets(&container);
-                let opened = tokio::task::spawn_blocking(move || sandbox.open_dns(left)).await;
+                let inherited = resolver.inherited_sockets(&container);
+                let opened = tokio::task::spawn_blocking(move || sandbox.open_dns(inherited)).await;
                 let sockets = opened.map_err(|source| Error::Io {
                     what: "open the DNS server's sockets".into(),
                     source: source.into(),
@@ -147,7 +149,7 @@ impl Reconciler {
             };
             let _ = dns_ready.send(open.await);
         });
-        self.sandboxes.insert(name, AttachedSandbox { networks, dns, dns_startup: opening });
+        self.sandboxes.insert(name, AttachedSandbox { networks, dns, dns_startup });
         Ok(PendingAttachment { netns: pin, dns_ready: served })
     }
 
@@ -156,8 +158,9 @@ impl Reconciler {
         &mut self,
         sandbox: String,
     ) -> Result<(PendingAttachment, Ipv4Addr), Error> {
-        let taken: BTreeSet<_> = self.sandboxes.values().flat_map(|attached| &attached.networks).collect();
-        let free = local::addresses().find(|address| !taken.contains(&(NetworkId::LOCAL, *address)));
+        let used_addresses: BTreeSet<_> =
+            self.sandboxes.values().flat_map(|attached| &attached.networks).collect();
+        let free = local::addresses().find(|address| !used_addresses.contains(&(NetworkId::LOCAL, *address)));
         let address = free.ok_or_else(|| Error::Io {
             what: "find a free address on the node-local network".into(),
             source: io::ErrorKind::AddrInUse.into(),
@@ -207,11 +210,11 @@ impl Reconciler {
         for attached in std::mem::take(&mut self.sandboxes).into_values() {
             attached.dns.cancel();
         }
-        let listed = |directory: &str| {
+        let list_directory = |directory: &str| {
             let path = self.run_dir.join(directory);
             file_names(&path).map_err(|source| Error::Io { what: format!("list {}", path.display()), source })
         };
-        for name in listed(SANDBOXES_DIR)? {
+        for name in list_directory(SANDBOXES_DIR)? {
             Sandbox::remove(&sandbox_netns_path(&self.run_dir, &name)).await?;
         }
         let mut networks = self.networks.ids();

@@ -75,13 +75,13 @@ impl Frames {
         shape: SegmentSizes,
         buffer: &mut [u8],
     ) -> rustix::io::Result<usize> {
-        let rest = VIRTIO_HEADER_LEN + shape.headers + self.payload_max(shape);
+        let overflow_offset = VIRTIO_HEADER_LEN + shape.headers + self.payload_max(shape);
         let mut slices = Vec::with_capacity(SEGMENTS_MAX + 2);
         slices.push(IoSliceMut::new(&mut self.head[..VIRTIO_HEADER_LEN + shape.headers]));
         for frame in self.bytes.chunks_exact_mut(stride(shape)).take(SEGMENTS_MAX) {
             slices.push(IoSliceMut::new(&mut frame[payload_at(shape)..][..shape.size]));
         }
-        slices.push(IoSliceMut::new(&mut buffer[rest..]));
+        slices.push(IoSliceMut::new(&mut buffer[overflow_offset..]));
         rustix::io::readv(device, &mut slices)
     }
 
@@ -93,10 +93,10 @@ impl Frames {
     /// Reassembles in `buffer` a packet that was read into the frames of `shape`.
     fn reassemble(&self, shape: SegmentSizes, length: usize, buffer: &mut [u8]) {
         let head = VIRTIO_HEADER_LEN + shape.headers;
-        let (first, others) =
+        let (first, tail) =
             buffer[..length.min(head + self.payload_max(shape))].split_at_mut(length.min(head));
         first.copy_from_slice(&self.head[..first.len()]);
-        for (part, frame) in others.chunks_mut(shape.size).zip(self.bytes.chunks_exact(stride(shape))) {
+        for (part, frame) in tail.chunks_mut(shape.size).zip(self.bytes.chunks_exact(stride(shape))) {
             part.copy_from_slice(&frame[payload_at(shape)..][..part.len()]);
         }
     }
@@ -166,8 +166,8 @@ impl Driver {
         let slot = self.routes.outgoing_by_headers(network, packet, length - VIRTIO_HEADER_LEN).ok()?;
         let handle = self.peers.get(slot as usize)?.state.usable_connection()?;
         let link = self.links.get_mut(&handle)?;
-        let fits = usize::from(link.packet_max()?);
-        if fits < shape.headers + shape.size || !link.keys.can_seal(now) {
+        let packet_max = usize::from(link.packet_max()?);
+        if packet_max < shape.headers + shape.size || !link.keys.can_seal(now) {
             return None;
         }
         // Packets that were read before go first.

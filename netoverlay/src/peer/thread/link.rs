@@ -197,9 +197,14 @@ impl Link {
 
     /// The count of authenticated frames and packets received, of the kinds that a live peer sends.
     pub fn authenticated_count(&self) -> u64 {
-        let got = self.connection.stats().frame_rx;
-        let frames =
-            got.acks + got.ping + got.datagram + got.stream + got.crypto + got.max_stream_data + got.max_data;
+        let received = self.connection.stats().frame_rx;
+        let frames = received.acks
+            + received.ping
+            + received.datagram
+            + received.stream
+            + received.crypto
+            + received.max_stream_data
+            + received.max_data;
         frames + self.keys.decrypted_count()
     }
 

@@ -80,13 +80,13 @@ impl Driver {
             }
         };
         let mut link = peer.state.usable_connection().and_then(|handle| self.links.get_mut(&handle));
-        let mut fits = link.as_mut().and_then(|link| link.packet_max());
+        let mut packet_max = link.as_mut().and_then(|link| link.packet_max());
         let is_sealed = link.as_mut().is_some_and(|link| link.keys.can_seal(now));
         let (mut sent, mut is_too_big) = (0, false);
         let cut = segment::split(read, |flags, head, payload| {
             let header = datagram::encode_header(flags, network);
             let length = head.len() + payload.len();
-            if fits.is_some_and(|fits| length > usize::from(fits)) {
+            if packet_max.is_some_and(|packet_max| length > usize::from(packet_max)) {
                 self.counters.count(DropReason::TooBig);
                 is_too_big = true;
                 return;
@@ -107,7 +107,7 @@ impl Driver {
             let datagram = datagram.freeze();
             if let Some(link) = &mut link {
                 if link.send(datagram, &self.counters).is_err() {
-                    fits = link.packet_max();
+                    packet_max = link.packet_max();
                     is_too_big = true;
                 }
             } else if peer.waiting.len() < PENDING_MAX {
@@ -120,6 +120,6 @@ impl Driver {
             self.counters.count(DropReason::Malformed);
         }
         self.counters.sent.fetch_add(sent, Ordering::Relaxed);
-        fits.filter(|_| is_too_big && link.is_some_and(|link| link.is_probed(now)))
+        packet_max.filter(|_| is_too_big && link.is_some_and(|link| link.is_probed(now)))
     }
 }

@@ -234,7 +234,7 @@ impl Driver {
     }
 
     fn owner_of(&self, handle: ConnectionHandle) -> Option<usize> {
-        self.peers.iter().position(|peer| peer.state.connections().any(|its| its == handle))
+        self.peers.iter().position(|peer| peer.state.connections().any(|connection| connection == handle))
     }
 
     /// Authenticates the peer of a connection whose handshake is complete.
@@ -244,7 +244,7 @@ impl Driver {
         let node =
             tls::peer_node_id(&*self.config.identity, link.connection.crypto_session().peer_identity());
         let slot = node.as_ref().and_then(|node| self.slot_of(node));
-        let why = match (node, slot, self.owner_of(handle)) {
+        let reason = match (node, slot, self.owner_of(handle)) {
             (None, ..) => "its certificate does not identify a node".to_owned(),
             (Some(node), None, _) => {
                 format!("its certificate names {node}, which is not a node of this cluster")
@@ -260,9 +260,9 @@ impl Driver {
             }
             (Some(_), Some(slot), _) => return self.handle_input(slot, Input::Accepted(handle), now),
         };
-        self.report_closed(handle, Fault::Certificate(why.clone()), now);
+        self.report_closed(handle, Fault::Certificate(reason.clone()), now);
         self.close(handle, CODE_UNKNOWN_PEER, b"not expected here", now);
-        self.record_rejection(from, why, now);
+        self.record_rejection(from, reason, now);
     }
 
     fn dial(&mut self, slot: usize, now: Instant) {
@@ -291,13 +291,13 @@ impl Driver {
     }
 
     /// Closes a connection that no longer belongs to any peer.
-    fn close(&mut self, handle: ConnectionHandle, code: u32, why: &'static [u8], now: Instant) {
+    fn close(&mut self, handle: ConnectionHandle, code: u32, reason: &'static [u8], now: Instant) {
         let Some(link) = self.links.get_mut(&handle) else { return };
         link.peer = None;
         link.streams.clear();
         // The key numbers are unregistered later, when the connection is removed.
         link.keys.clear().for_each(drop);
-        link.connection.close(now, VarInt::from_u32(code), Bytes::from_static(why));
+        link.connection.close(now, VarInt::from_u32(code), Bytes::from_static(reason));
         self.busy = true;
     }
 }

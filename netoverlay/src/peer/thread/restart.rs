@@ -36,7 +36,7 @@ impl Driver {
     fn run_supervised(mut self) {
         let mut restart_delay = RestartDelay::default();
         loop {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             let result = catch_unwind(AssertUnwindSafe(|| self.run_loop()))
                 .unwrap_or_else(|panic| Err(Failure::Panic(panic_message(&*panic))));
             let Err(failure) = result else { return };
@@ -44,7 +44,7 @@ impl Driver {
                 tracing::error!(%failure, "the overlay's data thread failed while stopping");
                 return;
             }
-            let pause = restart_delay.next_delay(begun.elapsed());
+            let pause = restart_delay.next_delay(started_at.elapsed());
             tracing::error!(%failure, ?pause, "the overlay's data thread failed; restarting it");
             self.counters.restarts.fetch_add(1, Ordering::Relaxed);
             thread::sleep(pause);
@@ -54,26 +54,26 @@ impl Driver {
         }
     }
 
-    /// The thread's state after a restart, without connections. `pause` is how long it was not receiving.
-    fn into_restarted(self, pause: Duration, now: Instant) -> Self {
+    /// The thread's state after a restart, without connections. `delay` is how long it was not receiving.
+    fn into_restarted(self, delay: Duration, now: Instant) -> Self {
         let Self { config, quic, socket, wake, counters, events, accepted, .. } = self;
         let Self { pending, routes, peers, devices, endpoint, links, .. } = self;
         // The QUIC state might be so corrupt that even dropping it panics.
         if catch_unwind(AssertUnwindSafe(|| drop((endpoint, links)))).is_err() {
             tracing::error!("cannot drop the connections from before the restart; leaking their memory");
         }
-        let mut anew = Self::begin(config, quic, socket, wake, counters, events, accepted);
-        (anew.pending, anew.devices) = (pending, devices);
-        anew.peers = peers;
-        for slot in 0..anew.peers.len() {
-            anew.peers[slot].waiting.clear();
-            anew.peers[slot].ping_waiters.clear();
-            anew.handle_input(slot, Input::Reset, now);
-            anew.handle_input(slot, Input::Paused(pause), now);
+        let mut restarted = Self::begin(config, quic, socket, wake, counters, events, accepted);
+        (restarted.pending, restarted.devices) = (pending, devices);
+        restarted.peers = peers;
+        for slot in 0..restarted.peers.len() {
+            restarted.peers[slot].waiting.clear();
+            restarted.peers[slot].ping_waiters.clear();
+            restarted.handle_input(slot, Input::Reset, now);
+            restarted.handle_input(slot, Input::Paused(delay), now);
         }
-        anew.set_routes(routes, now);
-        anew.busy = true;
-        anew
+        restarted.set_routes(routes, now);
+        restarted.busy = true;
+        restarted
     }
 }
 
@@ -90,8 +90,8 @@ pub(super) const FROM_CONTAINER: &[u8] = b"from a container: panic";
 pub(super) const FROM_PEER: &[u8] = b"from a peer: panic";
 
 #[cfg(test)]
-pub(super) fn inject_panic(ending: &[u8], bytes: &[u8]) {
-    assert!(!bytes.ends_with(ending), "{}", ending.escape_ascii());
+pub(super) fn inject_panic(suffix: &[u8], bytes: &[u8]) {
+    assert!(!bytes.ends_with(suffix), "{}", suffix.escape_ascii());
 }
 
 #[cfg(test)]

@@ -51,9 +51,9 @@ impl Driver {
             // This message may be forged. Its only effect is that packets are sent as QUIC datagrams until
             // there is another key.
             OuterPacket::Unknown { index } => {
-                let there =
+                let matching_links =
                     self.links.values_mut().filter(|link| link.connection.remote_address() == from.remote);
-                there.for_each(|link| link.keys.drop_key(index));
+                matching_links.for_each(|link| link.keys.drop_key(index));
             }
             OuterPacket::Other => self.counters.count(DropReason::Malformed),
         }
@@ -95,8 +95,8 @@ impl Driver {
     /// Offers the key that is due, and removes expired keys.
     pub(super) fn renew_keys(&mut self, handle: ConnectionHandle, now: Instant) {
         let Some(link) = self.links.get_mut(&handle) else { return };
-        if let Some(over) = link.keys.remove_expired_key(now) {
-            self.keys.remove(&over);
+        if let Some(expired) = link.keys.remove_expired_key(now) {
+            self.keys.remove(&expired);
         }
         link.update_if_due(now);
         match link.keys.due_offer(now) {

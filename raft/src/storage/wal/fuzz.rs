@@ -27,12 +27,12 @@ pub(crate) fn sealed(dir: &Path, mut bytes: &[u8]) {
             bytes = rest;
             continue;
         }
-        let (record, behind) = rest.split_at(rest.len().min(length.into()));
+        let (record, tail) = rest.split_at(rest.len().min(length.into()));
         if let Ok(record) = Record::decode(record) {
             segment.durable_offset = content.len() as u64;
             segment.seal(&record, &mut content);
         }
-        bytes = behind;
+        bytes = tail;
     }
     finish(dir, number, &content);
 }
@@ -67,6 +67,6 @@ pub(crate) fn recover_twice(dir: &Path) {
         assert_eq!(last.log_id.index.checked_add(1), Some(first.next));
     }
     let (second, _) = recover(dir, IDENTITY, &MasterKey::FUZZ).expect("it was just read");
-    let what = |log: &Recovered| format!("{log:?}");
-    assert_eq!(what(&first), what(&second));
+    let describe = |log: &Recovered| format!("{log:?}");
+    assert_eq!(describe(&first), describe(&second));
 }

@@ -296,30 +296,30 @@ impl Writer {
             return reject(op, || io::Error::other(reason.clone()));
         }
         // Register the completion only after buffering the records, because buffering can trigger a flush.
-        let (done, taken) = match op {
+        let (done, result) = match op {
             Op::Append { entries, done } => (Some(done), self.append(&entries)),
             Op::Vote { vote, done } => {
-                let put = check_failpoint("log.vote")
+                let written = check_failpoint("log.vote")
                     .and_then(|()| self.put(Kind::Vote(vote.into())))
                     .and_then(|()| check_failpoint("log.voted"));
                 self.state.vote = Some(vote.into());
-                (Some(done), put)
+                (Some(done), written)
             }
             Op::Committed(id) => {
                 let id = id.map(LogIdPb::from);
-                let put = self
+                let written = self
                     .put(Kind::Committed(MaybeLogId { id }))
                     .and_then(|()| check_failpoint("log.committed"));
                 self.state.committed = id;
-                (None, put)
+                (None, written)
             }
             Op::Truncate { after, done } => {
-                let put = check_failpoint("log.truncate")
+                let written = check_failpoint("log.truncate")
                     .and_then(|()| self.put(Kind::Truncate(MaybeLogId { id: after.map(LogIdPb::from) })))
                     .and_then(|()| check_failpoint("log.truncated"));
                 self.state.next = after.map_or(0, |id| id.index + 1);
                 self.state.last = after.map(LogIdPb::from);
-                (Some(done), put)
+                (Some(done), written)
             }
             Op::Purge { upto, done } => (Some(done), self.purge(upto)),
             Op::Force { epoch, vote, entry, done } => (Some(done), self.force_new_epoch(epoch, vote, &entry)),
@@ -329,7 +329,7 @@ impl Writer {
             self.dirty = true;
             self.waiting.push(done);
         }
-        self.record_result(taken);
+        self.record_result(result);
     }
 
     fn append(&mut self, entries: &[Entry]) -> io::Result<()> {

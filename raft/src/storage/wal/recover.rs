@@ -147,8 +147,8 @@ impl Recovered {
     }
 
     fn replay_state(&mut self, state: State) -> Result<(), Malformed> {
-        let begun = self.began || self.next > 0;
-        if begun && (state.next != self.next || state.last.map(LogId::from) != self.last) {
+        let has_started = self.began || self.next > 0;
+        if has_started && (state.next != self.next || state.last.map(LogId::from) != self.last) {
             return Err(Malformed("a segment does not follow the one before it"));
         }
         self.began = true;

@@ -172,7 +172,7 @@ impl Header {
         number: u64,
         identity: Identity,
     ) -> Result<Self, OpenError> {
-        let damaged = |what| OpenError::damaged(path, 0, what);
+        let damaged = |reason| OpenError::damaged(path, 0, reason);
         let bytes: &[u8; HEADER_BYTES] = bytes.first_chunk().ok_or(damaged("truncated header"))?;
         if &bytes[..8] != MAGIC || bytes[60..] != crc32c::crc32c(&bytes[..60]).to_le_bytes() {
             return Err(damaged("header checksum mismatch"));
@@ -216,13 +216,13 @@ pub(crate) fn segment_numbers(dir: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// Passes the records of a segment to `each`, and returns the end of the last readable frame.
+/// Passes the records of a segment to `visit`, and returns the end of the last readable frame.
 pub(super) fn read_frames(
     bytes: &mut [u8],
     key: &FileKey,
     path: &Path,
     newest: bool,
-    mut each: impl FnMut(usize, Record) -> Result<(), OpenError>,
+    mut visit: impl FnMut(usize, Record) -> Result<(), OpenError>,
 ) -> Result<usize, OpenError> {
     let mut offset = HEADER_BYTES;
     let mut number = 0;
@@ -239,7 +239,7 @@ pub(super) fn read_frames(
         // One copy, which all entries of this record share.
         let record = Record::decode(Bytes::copy_from_slice(record))
             .map_err(|_| OpenError::damaged(path, offset as u64, "a record cannot be decoded"))?;
-        each(offset, record)?;
+        visit(offset, record)?;
         offset = frame.end;
         number += 1;
     }
@@ -275,10 +275,10 @@ impl Frame {
     /// The frame at `offset`, if it is complete.
     pub(super) fn parse_at(bytes: &[u8], offset: usize) -> Option<Self> {
         let head: &[u8; FRAME_BYTES] = bytes.get(offset..)?.first_chunk()?;
-        let word = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes"));
-        let end = (offset + FRAME_BYTES).checked_add(word(4) as usize)?;
+        let read_u32 = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes"));
+        let end = (offset + FRAME_BYTES).checked_add(read_u32(4) as usize)?;
         let frame = bytes.get(offset..end)?;
-        let whole = head[..4] == FRAME_MAGIC && word(16) == checksum(frame);
-        whole.then(|| Self { number: word(8), durable: word(12), end })
+        let is_intact = head[..4] == FRAME_MAGIC && read_u32(16) == checksum(frame);
+        is_intact.then(|| Self { number: read_u32(8), durable: read_u32(12), end })
     }
 }

@@ -34,14 +34,14 @@ impl SpareSegments {
     /// Starts the thread. On a full disk, [`SpareSegments::take`] fails at once for the first segment, but waits for
     /// space for later segments.
     pub(super) fn new(dir: &Path, segment_bytes: u64, gauge: DiskGauge) -> io::Result<Self> {
-        let (wanted, requests) = channel();
+        let (request_sender, requests) = channel();
         let (spares, ready) = channel();
         let dir = dir.to_owned();
         let thread = std::thread::Builder::new()
             .name("raft-spare".into())
             .spawn(move || prepare_all(&dir, segment_bytes, &gauge, &requests, &spares))?;
         let closing = Arc::default();
-        let spares = Self { requests: Some(wanted), ready, thread: Some(thread), closing };
+        let spares = Self { requests: Some(request_sender), ready, thread: Some(thread), closing };
         spares.prepare();
         Ok(spares)
     }
@@ -54,7 +54,7 @@ impl SpareSegments {
     /// Requests a new spare segment. The previous spare must have been taken and renamed.
     pub(super) fn prepare(&self) {
         // If the thread has stopped, `take` returns the error.
-        let _ = self.requests.as_ref().map(|wanted| wanted.send(()));
+        let _ = self.requests.as_ref().map(|sender| sender.send(()));
     }
 
     pub(super) fn take(&self) -> io::Result<File> {
@@ -90,11 +90,11 @@ fn prepare_all(
     spares: &Sender<io::Result<File>>,
 ) {
     let path: PathBuf = dir.join(SPARE_FILE);
-    let mut patient = false;
+    let mut waits_for_space = false;
     while requests.recv().is_ok() {
         let spare = loop {
             match prepare_spare(&path, segment_bytes) {
-                Err(error) if patient && is_out_of_space(&error) => {
+                Err(error) if waits_for_space && is_out_of_space(&error) => {
                     gauge.record_full(dir, segment_bytes);
                     // The next request only comes after this segment was taken. So the wait ends with a
                     // timeout, or when the log is closed.
@@ -105,7 +105,7 @@ fn prepare_all(
                 result => break result,
             }
         };
-        patient = true;
+        waits_for_space = true;
         gauge.clear();
         if spares.send(spare).is_err() {
             return;

@@ -109,8 +109,9 @@ impl Sources {
         let targets: Vec<_> = targets.lines().filter_map(|line| line.split_once(' ')).collect();
         let (_, suite) = targets.iter().find(|(_, suite)| !suite.contains('-'))?;
         let is_wanted = |name: &str| matches!(name.strip_prefix(suite), Some("" | "-updates" | "-security"));
-        let wanted = targets.iter().filter(|(_, name)| is_wanted(name));
-        let lines: BTreeSet<String> = wanted.map(|(uri, name)| format!("deb {uri} {name} main\n")).collect();
+        let selected = targets.iter().filter(|(_, name)| is_wanted(name));
+        let lines: BTreeSet<String> =
+            selected.map(|(uri, name)| format!("deb {uri} {name} main\n")).collect();
         Some(Self { suite: (*suite).to_owned(), list: lines.into_iter().collect() })
     }
 }

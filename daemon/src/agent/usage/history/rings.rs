@@ -66,9 +66,9 @@ impl RingBuffers {
         }
         let end = step + 1;
         self.end_step = end;
-        for (of, value) in measured {
+        for (key, value) in measured {
             let series =
-                self.series.entry(of).or_insert_with(|| Series { end_step: step, values: VecDeque::new() });
+                self.series.entry(key).or_insert_with(|| Series { end_step: step, values: VecDeque::new() });
             let gap = usize::try_from(step - series.end_step).unwrap_or(usize::MAX).min(self.steps_max);
             series.values.extend(std::iter::repeat_n(MISSING_SAMPLE, gap));
             series.values.push_back(value);
@@ -80,8 +80,8 @@ impl RingBuffers {
         let steps_max = self.steps_max as u64;
         self.series.retain(|_, series| series.end_step + steps_max > end);
         while self.series.len() > TASKS_MAX + 1 {
-            let tasks = self.series.iter().filter(|(of, _)| !of.is_empty());
-            let oldest = tasks.min_by_key(|(_, series)| series.end_step).map(|(of, _)| of.clone());
+            let tasks = self.series.iter().filter(|(key, _)| !key.is_empty());
+            let oldest = tasks.min_by_key(|(_, series)| series.end_step).map(|(key, _)| key.clone());
             self.series.remove(&oldest.unwrap_or_default());
         }
     }
@@ -95,10 +95,11 @@ impl RingBuffers {
     /// All measurements. All series end with the last step.
     pub(super) fn to_proto(&self) -> Vec<pb::UseSeries> {
         let message = |(task, series): (&String, &Series)| {
-            let behind = usize::try_from(self.end_step - series.end_step).unwrap_or(self.steps_max);
-            let values = series.values.iter().copied().chain(std::iter::repeat_n(MISSING_SAMPLE, behind));
+            let steps_behind = usize::try_from(self.end_step - series.end_step).unwrap_or(self.steps_max);
+            let values =
+                series.values.iter().copied().chain(std::iter::repeat_n(MISSING_SAMPLE, steps_behind));
             // Padding can make the series longer than the limit, so drop the oldest values.
-            let values = values.skip((series.values.len() + behind).saturating_sub(self.steps_max));
+            let values = values.skip((series.values.len() + steps_behind).saturating_sub(self.steps_max));
             let (milli_cpus, memory_kib) = values.map(|value| (value.milli_cpus, value.memory_kib)).unzip();
             pb::UseSeries { task: task.clone(), milli_cpus, memory_kib }
         };

@@ -135,8 +135,8 @@ impl VerifyJob {
 
     /// Describes a container that has stopped or is not healthy, with the end of its log if that can be read.
     async fn container_failure(&self, task: &Task) -> Outcome {
-        let what = if task.is_live() { "did not become healthy within --timeout" } else { "stopped" };
-        self.outcome_with_log(task, format!("the container {what}: {}", task.status_text())).await
+        let problem = if task.is_live() { "did not become healthy within --timeout" } else { "stopped" };
+        self.outcome_with_log(task, format!("the container {problem}: {}", task.status_text())).await
     }
 
     async fn outcome_with_log(&self, task: &Task, error: String) -> Outcome {

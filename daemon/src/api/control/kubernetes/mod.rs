@@ -31,7 +31,7 @@ impl pb::kubernetes_server::Kubernetes for Control {
             cluster.state()
         };
         if let Some(key) = secrets {
-            let selects = |wanted: &str, name: &str| wanted.is_empty() || wanted == name;
+            let selects = |filter: &str, name: &str| filter.is_empty() || filter == name;
             let read = view.manifests().filter(|it| it.is_readable && it.version > *after_index);
             let read =
                 read.filter(|it| selects(&key.namespace, &it.namespace) && selects(&key.name, &it.name));

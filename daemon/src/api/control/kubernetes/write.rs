@@ -86,8 +86,8 @@ impl Control {
         }
         if !plan.deferred.is_empty() {
             // What is deferred must be valid and allowed now, while the client can still get the error.
-            let whole = self.plan_write(&Write { may_defer: false, ..write.clone() }).await?;
-            self.preview(whole.steps).await?;
+            let full_plan = self.plan_write(&Write { may_defer: false, ..write.clone() }).await?;
+            self.preview(full_plan.steps).await?;
         }
         let (before, mut warnings) =
             (self.unrestricted_state()?, self.pin_images(origin_node, &mut plan).await?);

@@ -102,8 +102,9 @@ impl Cloudflare {
     }
 
     async fn list(&self, path: &str) -> Result<Vec<ApiObject>> {
-        let listed = self.request(Method::GET, path, None).await?;
-        serde_json::from_value(listed).context("unexpected response from the Cloudflare API: expected a list")
+        let response = self.request(Method::GET, path, None).await?;
+        serde_json::from_value(response)
+            .context("unexpected response from the Cloudflare API: expected a list")
     }
 
     async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value> {

@@ -54,9 +54,9 @@ pub(super) async fn run(
     let first = pb::EnterInput { what: Some(Input::Open(open)) };
     // The stream stays open: closing it would look like a client disconnect.
     let input = stream::iter([first]).chain(stream::pending());
-    let entered = AgentClient::new(channel).enter(input).await;
+    let response = AgentClient::new(channel).enter(input).await;
     let mut output =
-        entered.with_context(|| format!("cannot run the command of service {name}"))?.into_inner();
+        response.with_context(|| format!("cannot run the command of service {name}"))?.into_inner();
     let mut captured = Vec::new();
     while let Some(message) = output.message().await? {
         match message.what {

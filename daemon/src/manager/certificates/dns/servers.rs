@@ -22,15 +22,15 @@ const RESPONSE_BYTES_MAX: usize = 1_024;
 pub(super) async fn await_propagation(servers: &[String], name: &str, texts: &[String]) -> bool {
     let mut addresses = Vec::new();
     for server in servers {
-        let found = lookup_host((server.as_str(), PORT)).await;
-        addresses.extend(found.ok().and_then(|mut found| found.find(SocketAddr::is_ipv4)));
+        let resolved = lookup_host((server.as_str(), PORT)).await;
+        addresses.extend(resolved.ok().and_then(|mut resolved| resolved.find(SocketAddr::is_ipv4)));
     }
     loop {
         let mut results = Vec::new();
         for address in &addresses {
             results.extend(has_records(*address, name, texts).await.ok());
         }
-        if results.is_empty() || results.iter().all(|knows| *knows) {
+        if results.is_empty() || results.iter().all(|is_propagated| *is_propagated) {
             return !results.is_empty();
         }
         sleep(POLL_INTERVAL).await;
@@ -48,11 +48,11 @@ async fn has_records(server: SocketAddr, name: &str, texts: &[String]) -> io::Re
     let mut buffer = [0; RESPONSE_BYTES_MAX];
     let length = timeout(QUERY_TIMEOUT, socket.recv(&mut buffer)).await??;
     let response = Message::from_vec(&buffer[..length]).map_err(io::Error::other)?;
-    let has = |text: &String| {
+    let has_record = |text: &String| {
         let mut records = response.answers.iter().map(|record| &record.data);
         records.any(|data| matches!(data, RData::TXT(txt) if txt.txt_data.concat() == text.as_bytes()))
     };
-    Ok(response.metadata.id == id && texts.iter().all(has))
+    Ok(response.metadata.id == id && texts.iter().all(has_record))
 }
 
 #[cfg(test)]
