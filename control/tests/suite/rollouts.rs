@@ -317,11 +317,14 @@ fn a_rotated_secret_outlasts_deployments_until_its_file_changes() {
 
     // A release prunes it after a rotation.
     shop.deploy(with(5, edited));
+    let first = shop.world.state.releases_of("shop").pop().map(|it| it.number);
+    shop.deploy(with(5, leaked));
+    shop.deploy(with(5, edited));
     shop.world.submit(&rotation).expect("it exists");
     shop.deploy(DeclaredSet { prune: true, ..project(6, "done", "app") });
     assert_eq!(current(&shop), None);
     shop.world
-        .submit(&Request::RollbackSet { owner: "shop".into(), to: None })
+        .submit(&Request::RollbackSet { owner: "shop".into(), to: first })
         .expect("it is in the history");
     assert_eq!(current(&shop), Some(rotated));
 }

@@ -43,13 +43,13 @@ pub(super) fn recorded_contents(
     applied
 }
 
-/// The manual update that was in effect when the value of `former` was first changed or pruned.
+/// The latest manual update that replaced the value of `former`, and that a later release overwrote.
 fn overwritten_payload(state: &State, former: &Release, content: &ContentSpec) -> Option<PayloadId> {
     let releases = state.releases_of(&former.set.owner);
-    let first_change = releases.iter().filter(|it| it.number > former.number).find(|it| {
-        payload_in(&it.set.contents, content).is_none_or(|it| !state.has_same_data(it, content.payload))
-    })?;
-    payload_in(&first_change.overwritten_contents, content)
+    releases.windows(2).rev().take_while(|pair| pair[0].number >= former.number).find_map(|pair| {
+        payload_in(&pair[0].set.contents, content).filter(|it| state.has_same_data(*it, content.payload))?;
+        payload_in(&pair[1].overwritten_contents, content)
+    })
 }
 
 /// The latest release's payload, if a manual update since `former` is current. Repeating it preserves the update.

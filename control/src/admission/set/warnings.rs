@@ -4,8 +4,8 @@ use super::{Done, OwnedObjects};
 use crate::model::{ContentKind, DeclaredSet};
 use crate::state::State;
 
-/// The [`set_warnings`] of a rollback to `set`, and the secrets that it resets. A release records the value from the
-/// project's files, even if it ran with one that was rotated by hand.
+/// The [`set_warnings`] of a rollback to `set`, plus one for each secret that returns to the value in that release's
+/// files, which may have been revoked since.
 pub fn rollback_warnings(before: &State, after: &State, set: &DeclaredSet) -> Vec<String> {
     let mut warnings = set_warnings(after, set);
     for secret in set.contents.iter().filter(|it| it.kind == ContentKind::Secret) {
