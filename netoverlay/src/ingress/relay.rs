@@ -12,7 +12,6 @@ use std::{
     time::Duration,
 };
 
-use rustix::net::{SendFlags, send};
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
 use tokio::{
     io::{AsyncRead, AsyncWriteExt, Interest, ReadBuf},
@@ -63,8 +62,6 @@ async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, has_failed: &Ato
         set_reset_on_close(to.as_ref(), false);
         return to.shutdown().await;
     }
-    // This sends data that was waiting for a FIN.
-    let _ = to.as_ref().set_nodelay(true);
     if !was_reset {
         tokio::time::sleep(RESET_GRACE_PERIOD).await;
     }
@@ -73,10 +70,7 @@ async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, has_failed: &Ato
 
 async fn copy_to_end(from: &mut ReadHalf<'_>, to: &mut WriteHalf<'_>) -> io::Result<()> {
     loop {
-        // If the sender has already closed, its last data shares a packet with the FIN.
-        let mut flags = SendFlags::NOSIGNAL;
-        flags.set(SendFlags::MORE, from.ready(Interest::READABLE).await?.is_read_closed());
-        let (length, unsent) = poll_fn(|context| poll_copy(context, from, to.as_ref(), flags)).await?;
+        let (length, unsent) = poll_fn(|context| poll_copy(context, from, to.as_ref())).await?;
         if length == 0 {
             return Ok(());
         }
@@ -95,14 +89,12 @@ fn poll_copy(
     context: &mut Context<'_>,
     from: &mut ReadHalf<'_>,
     to: &TcpStream,
-    flags: SendFlags,
 ) -> Poll<io::Result<(usize, Vec<u8>)>> {
     BUFFER.with_borrow_mut(|buffer| {
         let mut buffer = ReadBuf::new(buffer);
         ready!(Pin::new(from).poll_read(context, &mut buffer))?;
         let data = buffer.filled();
-        let write = || Ok(send(to, data, flags)?);
-        let sent = match if data.is_empty() { Ok(0) } else { to.try_io(Interest::WRITABLE, write) } {
+        let sent = match if data.is_empty() { Ok(0) } else { to.try_write(data) } {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
             sent => sent?,
         };
