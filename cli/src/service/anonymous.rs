@@ -7,12 +7,14 @@ use rswarm_client::decode_all;
 use rswarm_control::model::image_volume_paths;
 use rswarm_control::model::{ContainerSpec, Mount, Service};
 use serde_json::Value;
+use std::collections::btree_map::{BTreeMap, Entry};
 
 /// Warns about the `VOLUME` paths in these services' images, whose contents are lost when a task is replaced.
 pub async fn warn_of_discarded(cx: &mut Context, client: &mut Client, names: &[String]) -> Result<()> {
+    let mut images = ImageVolumes::default();
     for service in services(client, names).await.iter().filter(|service| !keeps_volumes(service)) {
         for container in &service.spec.task.containers {
-            let (name, paths) = (&service.spec.name, uncovered_image_volumes(client, container).await);
+            let (name, paths) = (&service.spec.name, images.uncovered(client, container).await);
             let warning = |path: &String| {
                 format!(
                     "{name} loses the data in {path}, a VOLUME of its image, whenever a task is replaced; mount \
@@ -27,10 +29,11 @@ pub async fn warn_of_discarded(cx: &mut Context, client: &mut Client, names: &[S
 
 /// Warns that existing services adopted by `up` lose their anonymous volumes: only new tasks get persistent ones.
 pub async fn warn_of_takeover(cx: &mut Context, client: &mut Client, names: &[String]) -> Result<()> {
+    let mut images = ImageVolumes::default();
     for service in services(client, names).await.iter().filter(|service| !keeps_volumes(service)) {
         for container in &service.spec.task.containers {
             let is_anonymous = |mount: &&Mount| matches!(mount, Mount::Volume { source, read_only: false, spec, .. } if source.is_empty() && spec.options.is_empty());
-            let mut paths = uncovered_image_volumes(client, container).await;
+            let mut paths = images.uncovered(client, container).await;
             paths.extend(container.mounts.iter().filter(is_anonymous).map(|mount| mount.target().to_owned()));
             let name = &service.spec.name;
             let warning = |path: &String| {
@@ -51,20 +54,47 @@ fn keeps_volumes(service: &Service) -> bool {
 
 /// Fetches the named services that exist. Errors are ignored, because a warning must not fail the command.
 async fn services(client: &mut Client, names: &[String]) -> Vec<Service> {
-    let mut found = Vec::new();
-    for name in names {
-        let response = client
-            .services(std::slice::from_ref(name))
-            .await
-            .and_then(|it| decode_all::<_, Service>(it.services));
-        found.extend(response.into_iter().flatten().filter(|service| service.spec.name == *name));
+    // A request for several services fails if one of them is missing.
+    if names.len() > 1
+        && let Some(services) = fetch_services(client, names).await
+    {
+        return services;
     }
-    found
+    let mut services = Vec::new();
+    for name in names.chunks(1) {
+        services.extend(fetch_services(client, name).await.unwrap_or_default());
+    }
+    services
 }
 
-/// The image's `VOLUME` paths that have no mount. Empty if this machine does not have the image.
-async fn uncovered_image_volumes(client: &mut Client, container: &ContainerSpec) -> Vec<String> {
-    let request = pb::InspectImagesRequest { names: vec![container.pinned_image()] };
+async fn fetch_services(client: &mut Client, names: &[String]) -> Option<Vec<Service>> {
+    let mut services = decode_all::<_, Service>(client.services(names).await.ok()?.services).ok()?;
+    services.retain(|service| names.contains(&service.spec.name));
+    Some(services)
+}
+
+/// Caches the `VOLUME` paths of images.
+#[derive(Default)]
+struct ImageVolumes(BTreeMap<String, Vec<String>>);
+
+impl ImageVolumes {
+    /// The `VOLUME` paths of the container's image that have no mount.
+    async fn uncovered(&mut self, client: &mut Client, container: &ContainerSpec) -> Vec<String> {
+        let volumes = match self.0.entry(container.pinned_image()) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(image_volumes(client, container.pinned_image()).await),
+        };
+        let mounted: Vec<&str> = container.mounts.iter().map(Mount::target).collect();
+        image_volume_paths(volumes, &mounted)
+            .into_iter()
+            .map(|path| path.escape_debug().to_string())
+            .collect()
+    }
+}
+
+/// The image's `VOLUME` paths. Empty if this machine does not have the image.
+async fn image_volumes(client: &mut Client, image: String) -> Vec<String> {
+    let request = pb::InspectImagesRequest { names: vec![image] };
     let Ok(response) = client.local.inspect_images(request).await else { return Vec::new() };
     let config = response
         .get_ref()
@@ -72,7 +102,5 @@ async fn uncovered_image_volumes(client: &mut Client, container: &ContainerSpec)
         .first()
         .and_then(|image| serde_json::from_slice::<Value>(&image.config).ok());
     let volumes = config.as_ref().and_then(|config| config.pointer("/config/Volumes")?.as_object());
-    let volumes: Vec<String> = volumes.into_iter().flat_map(|paths| paths.keys().cloned()).collect();
-    let mounted: Vec<&str> = container.mounts.iter().map(Mount::target).collect();
-    image_volume_paths(&volumes, &mounted).into_iter().map(|path| path.escape_debug().to_string()).collect()
+    volumes.into_iter().flat_map(|paths| paths.keys().cloned()).collect()
 }
