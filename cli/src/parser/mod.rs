@@ -24,14 +24,15 @@ pub fn parse<P: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<P, E
         let help = P::command().try_get_matches_from([&*args[0], "--help".as_ref()]);
         return Err(help.expect_err("--help always returns an error"));
     }
-    let base_command = help::with_help_text(P::command());
-    let args = expand_alias(&base_command, args);
-    let mut root = flags::with_values(base_command.clone());
+    let mut root = P::command();
+    let args = expand_alias(&root, args);
+    root = flags::with_values(help::with_help_text(root));
     let matches = root.try_get_matches_from_mut(&args);
     let parsed = matches.and_then(|mut matches| {
         P::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut root))
     });
     parsed.map_err(|error| {
+        let base_command = help::with_help_text(P::command());
         tips::replace(without_flag_values(error, &base_command, &args), &base_command, &args)
     })
 }
