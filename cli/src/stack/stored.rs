@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const FILE_NAME: &str = "compose.yaml";
 /// The maximum number of bytes that are parsed to find the inputs that have no effect.
-const REPLAY_BYTES_MAX: usize = 4 << 20;
+const REPLAY_BYTES_MAX: usize = 8 << 20;
 
 /// A Compose file with everything that it refers to.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ impl StoredSource {
         let mut variables = inputs.variables.clone();
         variables.retain(|name, _| referenced.contains(name.as_str()));
         let bytes: usize = files.values().map(String::len).sum();
-        if bytes > DeclaredSet::SOURCE_BYTES_MAX || bytes * (variables.len() + 1) > REPLAY_BYTES_MAX {
+        if bytes > DeclaredSet::SOURCE_BYTES_MAX || bytes * (2 * variables.len() + 1) > REPLAY_BYTES_MAX {
             return None;
         }
         let (text, profiles) = (files.remove(main)?, options.profiles.clone());
@@ -63,8 +63,11 @@ impl StoredSource {
             return None;
         }
         for (name, value) in source.variables.clone().into_iter().filter(|(_, value)| !value.is_empty()) {
+            // Removal alone would not reveal a variable that equals its default.
+            source.variables.insert(name.clone(), format!("{value}0"));
+            let has_effect = !is_complete(&source);
             source.variables.remove(&name);
-            if !is_complete(&source) {
+            if has_effect || !is_complete(&source) {
                 source.variables.insert(name, value);
             }
         }
@@ -135,7 +138,7 @@ mod tests {
 
     fn store(secret: &str) -> Option<StoredSource> {
         let text = format!(
-            "# Not $TOKEN\nservices: {{web: {{image: 'app:$TAG', environment: [MODE], secrets: [key]}}}}\n\
+            "# Not $TOKEN\nservices: {{web: {{image: 'app:${{TAG:-tag}}', environment: [MODE], secrets: [key]}}}}\n\
              secrets: {{key: {{{secret}}}}}\n"
         );
         let variables =
