@@ -250,6 +250,7 @@ fn placement_outcome(placement: &Place) -> &'static str {
         Fate::Stays => "stays",
         Fate::Starts => "starts",
         Fate::Replaced if placement.before == placement.after => "is replaced in place",
+        Fate::Replaced if placement.after.is_empty() => "stops, and has no node to move to",
         Fate::Replaced => "moves",
         Fate::Stops => "stops",
         Fate::Updated => "is updated without a restart",
